@@ -5,7 +5,7 @@
 //! that was used a moment ago. See `docs/adr/0022-long-writes-go-past-the-page-cache.md`.
 
 use std::fs;
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
@@ -15,6 +15,10 @@ use super::aligned::{self, ALIGNMENT, HUGE_PAGE_BYTES};
 
 /// How much one read takes at most: bounds the memory that it is copied through.
 const READ_BYTES_MAX: usize = 1024 * 1024;
+
+/// The bulk of a write begins at a multiple of this in its file. A virtual disk is served piece of memory by piece of memory, and takes a
+/// third longer over one that begins anywhere. See `docs/adr/0051-the-bulk-of-a-write-begins-at-a-round-offset.md`.
+const ROUND_BYTES: u64 = 64 * 1024;
 
 /// Whether a write is whole blocks.
 pub fn is_fit(parts: &[Bytes], offset: u64) -> bool {
@@ -56,11 +60,21 @@ pub fn write_all(file: &fs::File, parts: &[Bytes], offset: u64) -> io::Result<()
     let step = step_bytes(length);
     aligned::lend(step, |through| {
         (0..length).step_by(step.max(1)).try_for_each(|begin| {
-            let through = &mut through[..step.min(length - begin)];
-            gather(parts, begin, through);
-            write_step(file, through, offset + begin as u64)
+            let at = offset + begin as u64;
+            let (lead, bulk) = lead_and_bulk(&mut through[..step.min(length - begin)], at);
+            gather(parts, begin, lead);
+            gather(parts, begin + lead.len(), bulk);
+            write_step(file, &mut [IoSlice::new(lead), IoSlice::new(bulk)], at)
         })
     })
+}
+
+/// Divides the memory of a write at `at` into what leads up to a round offset, if it is worth it, and the rest. The lead lies behind the
+/// rest, or the kernel would make one piece of the two.
+fn lead_and_bulk(memory: &mut [u8], at: u64) -> (&mut [u8], &mut [u8]) {
+    let lead_bytes = if memory.len() as u64 > ROUND_BYTES { at.next_multiple_of(ROUND_BYTES) - at } else { 0 };
+    let (bulk, lead) = memory.split_at_mut(memory.len() - lead_bytes as usize);
+    (lead, bulk)
 }
 
 /// Fills memory with what parts hold, from the byte at `begin` on.
@@ -82,19 +96,21 @@ fn step_bytes(length: usize) -> usize {
     length.div_ceil(steps).next_multiple_of(ALIGNMENT as usize)
 }
 
-fn write_step(file: &fs::File, mut step: &[u8], mut at: u64) -> io::Result<()> {
+fn write_step(file: &fs::File, mut step: &mut [IoSlice<'_>], mut at: u64) -> io::Result<()> {
+    // Leaves out what is empty.
+    IoSlice::advance_slices(&mut step, 0);
     while !step.is_empty() {
-        let written = match file.write_at(step, at) {
+        let written = match rustix::io::pwritev(file, step, at) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             // A full disk may end a write anywhere; whatever follows must begin at a block again.
             Ok(written) => written - written % ALIGNMENT as usize,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return Err(told(error)),
+            Err(Errno::INTR) => continue,
+            Err(error) => return Err(told(error.into())),
         };
         if written == 0 {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        step = &step[written..];
+        IoSlice::advance_slices(&mut step, written);
         at += written as u64;
     }
     Ok(())
@@ -111,6 +127,17 @@ fn told(error: io::Error) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_bulk_of_a_long_write_begins_at_a_round_offset_and_in_a_piece_of_its_own() {
+        let mut memory = vec![0; (ROUND_BYTES + ALIGNMENT) as usize];
+        for at in (0..3 * ROUND_BYTES).step_by(ALIGNMENT as usize) {
+            let (lead, bulk) = lead_and_bulk(&mut memory, at);
+            assert!((at + lead.len() as u64).is_multiple_of(ROUND_BYTES), "at {at}");
+            assert_ne!(lead.as_ptr_range().end, bulk.as_ptr(), "at {at}");
+            assert!(lead_and_bulk(&mut memory[..ROUND_BYTES as usize], at).0.is_empty(), "a short one is one piece");
+        }
+    }
 
     #[test]
     fn a_long_write_takes_few_steps_and_none_of_them_is_short() {
