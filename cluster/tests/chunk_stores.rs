@@ -155,6 +155,14 @@ impl ChunkStore for Across {
         .boxed()
     }
 
+    fn delete_around(
+        &self,
+        name: ChunkName,
+        doomed: Vec<ChunkName>,
+    ) -> BoxFuture<'_, Result<Vec<ChunkName>, ChunkError>> {
+        async move { self.again(|| self.remote.delete_around(name, doomed.clone())).await }.boxed()
+    }
+
     fn list(&self, after: Option<ChunkName>, limit: usize) -> BoxFuture<'_, Result<Vec<ChunkStat>, ChunkError>> {
         async move { self.again(|| self.remote.list(after, limit)).await }.boxed()
     }

@@ -147,6 +147,9 @@ pub struct DriveHealth {
     pub errors: u64,
 }
 
+/// The most chunks that are offered to [`ChunkStore::delete_around`].
+pub const DOOMED_MAX: usize = 128;
+
 /// A drive's chunks.
 ///
 /// Every implementation passes one conformance suite. All answers are bounded: a chunk is at most
@@ -175,6 +178,16 @@ pub trait ChunkStore: Send + Sync + Debug {
 
     /// Deletes one chunk by its full name. `Ok(false)` when it was not there.
     fn delete(&self, name: ChunkName) -> BoxFuture<'_, Result<bool, ChunkError>>;
+
+    /// Deletes one chunk, and those of at most [`DOOMED_MAX`] others that lie beside it and so cost nothing more. Says which of
+    /// the others went. After an error any of them may be gone.
+    fn delete_around(
+        &self,
+        name: ChunkName,
+        _doomed: Vec<ChunkName>,
+    ) -> BoxFuture<'_, Result<Vec<ChunkName>, ChunkError>> {
+        Box::pin(async move { self.delete(name).await.map(|_| Vec::new()) })
+    }
 
     /// Chunks in order of their names, behind `after`; fewer than `limit` means that was all.
     fn list(&self, after: Option<ChunkName>, limit: usize) -> BoxFuture<'_, Result<Vec<ChunkStat>, ChunkError>>;

@@ -25,6 +25,7 @@ use crate::name::RecordName;
 use crate::place::Place;
 use crate::reader::Reader;
 use crate::record::Append;
+use crate::stretch::{Doomed, Stretch};
 use crate::usage::Usage;
 
 mod worker;
@@ -139,6 +140,19 @@ impl JournalHandle {
     /// As [`Journal::punch`](crate::Journal::punch).
     pub async fn punch(&self, place: Place, expected: RecordName) -> Shared<bool> {
         self.control(move |journal| journal.punch(place, &expected)).await
+    }
+
+    /// As [`Journal::stretch_around`](crate::Journal::stretch_around). A record without neighbours does not wait for the writer.
+    pub async fn stretch_around(&self, place: Place, doomed: Doomed) -> Shared<Option<Stretch>> {
+        if !self.inner.reader.may_be_in_a_stretch(place, &doomed) {
+            return Ok(None);
+        }
+        self.control(move |journal| Ok(journal.stretch_around(place, &doomed))).await
+    }
+
+    /// As [`Journal::punch_stretch`](crate::Journal::punch_stretch).
+    pub async fn punch_stretch(&self, stretch: Stretch) -> Shared<()> {
+        self.control(move |journal| journal.punch_stretch(stretch)).await
     }
 
     /// As [`Journal::remove_segment`](crate::Journal::remove_segment).

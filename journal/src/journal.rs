@@ -13,6 +13,7 @@ use crate::reader::Reader;
 use crate::record::Append;
 use crate::recovery::{Owner, Recovery};
 use crate::segments::Segments;
+use crate::stretch::{Doomed, Stretch};
 use crate::usage::Usage;
 use crate::writer::Writer;
 
@@ -72,6 +73,20 @@ impl Journal {
     /// punch brings the record back.
     pub fn punch(&mut self, place: Place, expected: &RecordName) -> Result<bool, JournalError> {
         self.writer.punch(place, expected)
+    }
+
+    /// Those of the doomed that can be punched together with one of them, itself included. Changes nothing.
+    pub fn stretch_around(&self, place: Place, doomed: &Doomed) -> Option<Stretch> {
+        // A footer that cannot be read is no reason for records to stay. Whoever punches one hears what else is wrong.
+        self.reader.stretch_around(place, doomed).unwrap_or_else(|error| {
+            tracing::debug!(%place, %error, "a record is deleted alone");
+            None
+        })
+    }
+
+    /// As [`Self::punch`], for a stretch of this journal of which no record was punched since. After an error any of them may be gone.
+    pub fn punch_stretch(&mut self, stretch: Stretch) -> Result<(), JournalError> {
+        self.writer.punch_stretch(&stretch)
     }
 
     /// Removes a whole segment, whatever it holds, durably. `Ok(false)` when it is being written to, or not there.

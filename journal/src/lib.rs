@@ -24,6 +24,7 @@
 //! - **record**: envelope, name, head (the journal's checksum covers these) and body (the owner's covers that)
 //! - **small record**: half a block at most; shares blocks with others of its group
 //! - **place**: where a record lies; **punch**: to give its blocks back, after which its header reads zero
+//! - **stretch**: records side by side, which are punched with one hole
 //! - **clean mark**: written by a close; the next start knows that nothing was in flight
 //! - **poisoned**: a write or sync failed; nothing more is acknowledged until the next start
 
@@ -42,6 +43,7 @@ pub mod recovery;
 mod seal;
 mod sealed;
 mod segments;
+mod stretch;
 mod usage;
 mod writer;
 
@@ -59,5 +61,6 @@ pub use place::Place;
 pub use reader::Reader;
 pub use record::{Append, BODY_BYTES_MAX, HEAD_BYTES_MAX, Record, RecordHead, RecordInfo, body_start};
 pub use recovery::{BodyReader, Damage, DamageKind, Owner, Recovery};
+pub use stretch::{Doomed, Stretch};
 pub use usage::Usage;
 pub use writer::{GROUP_BYTES_MAX, GROUP_RECORDS_MAX};

@@ -19,6 +19,7 @@ mod crash;
 mod damage;
 mod life;
 mod sharing;
+mod stretches;
 mod versions;
 
 pub(crate) const OWNER: OwnerKind = OwnerKind(*b"test\0\0\0\0");

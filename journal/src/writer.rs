@@ -41,6 +41,7 @@ use crate::record::Append;
 use crate::seal::seal;
 use crate::sealed::{is_empty, read_footer};
 use crate::segments::{Counts, Segment, Segments};
+use crate::stretch::Stretch;
 
 /// The most records in one group: bounds the header that recovery reads.
 pub const GROUP_RECORDS_MAX: usize = 1024;
@@ -259,22 +260,45 @@ impl Writer {
         if let Some(active) = self.active.as_mut().filter(|active| active.segment.key.ordinal == place.segment) {
             active.punched(place);
         }
+        self.count_out(&segment, &file, &[place], given_back)?;
+        Ok(true)
+    }
+
+    /// See [`crate::Journal::punch_stretch`].
+    pub fn punch_stretch(&mut self, stretch: &Stretch) -> Result<(), JournalError> {
+        self.check_sound()?;
+        let (segment, file) = self.segments.file(stretch.places()[0])?;
+        let (ordinal, blocks) = (segment.key.ordinal, stretch.blocks());
+        let length = blocks.end - blocks.start;
+        self.punched.insert(ordinal);
+        let punched = file.punch(blocks.start, length);
+        punched.map_err(|source| JournalError::io("punch", &self.segments.path(ordinal), source))?;
+        self.count_out(&segment, &file, stretch.places(), length)
+    }
+
+    /// Takes records that were punched out of their segment's figures, and removes it if they were its last.
+    fn count_out(
+        &mut self,
+        segment: &Segment,
+        file: &Arc<dyn File>,
+        places: &[Place],
+        given_back: u64,
+    ) -> Result<(), JournalError> {
         let seems_empty = {
             // A record that recovery did not believe was never counted: figures may be one off until the next start.
             let mut counts = segment.counts();
-            counts.live_records = counts.live_records.saturating_sub(1);
-            counts.live_bytes = counts.live_bytes.saturating_sub(place.stored_bytes());
+            counts.live_records = counts.live_records.saturating_sub(places.len() as u64);
+            counts.live_bytes = counts.live_bytes.saturating_sub(places.iter().map(Place::stored_bytes).sum());
             let held_bytes = counts.live_bytes + counts.damaged_bytes;
             counts.punched_bytes = (counts.punched_bytes + given_back).min(counts.end.saturating_sub(held_bytes));
             counts.sealed && counts.live_records == 0
         };
-        let path = self.segments.path(place.segment);
-        if seems_empty
-            && is_empty(&file, place.segment).map_err(|source| JournalError::io("read the footer of", &path, source))?
-        {
-            self.remove_segments(&[place.segment])?;
+        let ordinal = segment.key.ordinal;
+        let unread = |source| JournalError::io("read the footer of", &self.segments.path(ordinal), source);
+        if seems_empty && is_empty(file, ordinal).map_err(unread)? {
+            self.remove_segments(&[ordinal])?;
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Whether a segment's own list has a record of this name at a place: what was written here, or a footer.

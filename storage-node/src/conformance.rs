@@ -22,6 +22,7 @@ where
 {
     reads_give_what_was_put(&*make().await).await;
     missing_chunks_are_said_to_be_missing(&*make().await).await;
+    only_what_is_doomed_goes_with_a_chunk(&*make().await).await;
     a_range_behind_the_end_is_refused(&*make().await).await;
     putting_again_changes_nothing(&*make().await).await;
     equal_puts_at_once_store_one_chunk(&*make().await).await;
@@ -110,6 +111,28 @@ fn assert_not_found<T: std::fmt::Debug>(answer: Result<T, ChunkError>, name: Chu
             assert_eq!(drive, store.drive());
         }
         other => panic!("{name} should not be found: {other:?}"),
+    }
+}
+
+/// Two callers delete the same chunks from both ends, each with an offer of the rest. More is written than a short segment holds.
+pub async fn only_what_is_doomed_goes_with_a_chunk(store: &dyn ChunkStore) {
+    let records: Vec<_> = (0..90).map(|counter| record(name(counter, 0), 100_000)).collect();
+    for record in &records {
+        put(store, record).await;
+    }
+    let delete_all = async |mut doomed: Vec<ChunkName>| {
+        while let Some(next) = doomed.pop() {
+            let others = store.delete_around(next, doomed.clone()).await.unwrap_or_else(|error| panic!("{error}"));
+            assert!(others.iter().all(|other| doomed.contains(other)), "{others:?} were not all offered");
+            doomed.retain(|name| !others.contains(name));
+        }
+    };
+    // Some of them were never there.
+    let doomed = (0..95u64).filter(|counter| !counter.is_multiple_of(10)).map(|counter| name(counter, 0));
+    join_all([delete_all(doomed.clone().collect()), delete_all(doomed.rev().collect())]).await;
+    assert_eq!(listed(store, None, 100).await.len(), 9);
+    for spared in records.iter().step_by(10) {
+        assert_holds(store, spared).await;
     }
 }
 

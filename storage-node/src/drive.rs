@@ -9,6 +9,7 @@
 //! What was begun is finished: from the queue on, a put or a delete belongs to a task of its own, so that a caller that
 //! goes away leaves no durable record that the index does not know.
 
+mod delete;
 mod read;
 mod streams;
 mod write;
@@ -303,6 +304,14 @@ impl ChunkStore for Drive {
 
     fn delete(&self, name: ChunkName) -> BoxFuture<'_, Result<bool, ChunkError>> {
         Box::pin(self.core.timed(&self.core.tempo.delete, self.core.delete(name)))
+    }
+
+    fn delete_around(
+        &self,
+        name: ChunkName,
+        doomed: Vec<ChunkName>,
+    ) -> BoxFuture<'_, Result<Vec<ChunkName>, ChunkError>> {
+        Box::pin(self.core.timed(&self.core.tempo.delete, self.core.delete_around(name, doomed)))
     }
 
     fn list(&self, after: Option<ChunkName>, limit: usize) -> BoxFuture<'_, Result<Vec<ChunkStat>, ChunkError>> {

@@ -83,6 +83,18 @@ impl RemoteDrive {
         arguments: &[&[u8]],
         body: Payload,
     ) -> Result<(Bytes, Payload), ChunkError> {
+        let answer = self.ask_if_known(class, method, arguments, body).await?;
+        answer.ok_or_else(|| self.unavailable(format!("node {} does not know method {}", self.node, method.0)))
+    }
+
+    /// The same; none where the node is of a release that does not know the method.
+    async fn ask_if_known(
+        &self,
+        class: Class,
+        method: Method,
+        arguments: &[&[u8]],
+        body: Payload,
+    ) -> Result<Option<(Bytes, Payload)>, ChunkError> {
         let call = Call::new(ServiceId::CHUNKS, method, wire::about(self.drive, arguments)).with_body(body);
         let mut distrusted = self.distrusted.subscribe();
         let called = tokio::select! {
@@ -96,6 +108,7 @@ impl RemoteDrive {
         };
         let answer = match called {
             Ok(answer) => answer,
+            Err(CallError::Declined(_, Declined::NoMethod)) => return Ok(None),
             Err(CallError::Declined(_, Declined::Busy) | CallError::Crowded(_)) => {
                 return Err(ChunkError::Busy(self.drive));
             }
@@ -113,7 +126,7 @@ impl RemoteDrive {
             (None, Err(ChunkError::Unavailable(..))) => {}
             (None, _) => self.known().answered(),
         }
-        Ok((head.result?, answer.body))
+        Ok(Some((head.result?, answer.body)))
     }
 
     async fn ask_for_head(&self, class: Class, method: Method, name: ChunkName) -> Result<Arc<ChunkHead>, ChunkError> {
@@ -199,6 +212,21 @@ impl ChunkStore for RemoteDrive {
             match there[..] {
                 [there @ 0..=1] => Ok(there == 1),
                 _ => Err(self.malformed(Malformed("answer"))),
+            }
+        }
+        .boxed()
+    }
+
+    fn delete_around(
+        &self,
+        name: ChunkName,
+        doomed: Vec<ChunkName>,
+    ) -> BoxFuture<'_, Result<Vec<ChunkName>, ChunkError>> {
+        async move {
+            let arguments = [&name.to_bytes()[..], &wire::encode_names(&doomed)];
+            match self.ask_if_known(Class::Control, wire::DELETE_AROUND, &arguments, Payload::empty()).await? {
+                Some((others, _)) => wire::decode_names(&others).map_err(|malformed| self.malformed(malformed)),
+                None => self.delete(name).await.map(|_| Vec::new()),
             }
         }
         .boxed()

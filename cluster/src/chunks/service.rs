@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_core::{ChunkError, ChunkHead, ChunkRecord, ChunkStore, Drives, Entropy};
+use cairn_core::{ChunkError, ChunkHead, ChunkName, ChunkRecord, ChunkStore, Drives, Entropy};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
@@ -58,6 +58,11 @@ impl ChunkService {
             wire::DELETE => {
                 let deleted = store.delete(wire::decode_name(&rest)?).await;
                 Ok(self.changed(store, deleted.map(|there| Bytes::copy_from_slice(&[u8::from(there)]))))
+            }
+            wire::DELETE_AROUND => {
+                let (name, doomed) = rest.split_at(rest.len().min(ChunkName::BYTES));
+                let others = store.delete_around(wire::decode_name(name)?, wire::decode_names(doomed)?).await;
+                Ok(self.changed(store, others.map(|others| wire::encode_names(&others))))
             }
             wire::LIST => {
                 let (after, limit) = wire::decode_page(&rest)?;

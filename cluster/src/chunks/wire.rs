@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_core::chunk_store::{ChunkStat, DriveHealth, RangeDigest};
+use cairn_core::chunk_store::{ChunkStat, DOOMED_MAX, DriveHealth, RangeDigest};
 use cairn_core::{ChunkError, ChunkName, DriveId};
 use minicbor::{Decode, Encode};
 
@@ -18,6 +18,7 @@ pub(super) const DELETE: Method = Method(5);
 pub(super) const LIST: Method = Method(6);
 pub(super) const HEALTH: Method = Method(7);
 pub(super) const DIGEST: Method = Method(8);
+pub(super) const DELETE_AROUND: Method = Method(9);
 
 /// The longest page of a listing that is asked for at once: below 3 MiB.
 pub(super) const PAGE_MAX: usize = 65_536;
@@ -72,6 +73,19 @@ pub(super) fn decode_range(bytes: &[u8]) -> Result<(ChunkName, Range<u32>), Malf
 /// A chunk's name alone.
 pub(super) fn decode_name(bytes: &[u8]) -> Result<ChunkName, Malformed> {
     ChunkName::from_slice(bytes).ok_or(Malformed("name"))
+}
+
+/// Names, one after the other.
+pub(super) fn encode_names(names: &[ChunkName]) -> Bytes {
+    names.iter().flat_map(|name| name.to_bytes()).collect()
+}
+
+/// The inverse of [`encode_names`], for as many as are deleted at once.
+pub(super) fn decode_names(bytes: &[u8]) -> Result<Vec<ChunkName>, Malformed> {
+    if bytes.len() > DOOMED_MAX * ChunkName::BYTES {
+        return Err(Malformed("list of names"));
+    }
+    bytes.chunks(ChunkName::BYTES).map(decode_name).collect()
 }
 
 /// Which page of a listing.

@@ -374,6 +374,7 @@ fn look_at_sealed(roll: &mut RollCall<'_>, key: &SegmentKey, entry: &mut Entry, 
 /// Live, punched and damaged bytes of a segment with these records.
 fn counts(entries: &[Entry], file: &dyn File, holes: Holes) -> Counts {
     let mut counts = Counts::default();
+    let mut hole_end = None;
     for sharing in entries.chunk_by(|a, b| block_of(a.offset) == block_of(b.offset)) {
         for entry in sharing {
             match entry.kind {
@@ -386,8 +387,12 @@ fn counts(entries: &[Entry], file: &dyn File, holes: Holes) -> Counts {
             }
         }
         let blocks = block_of(sharing[0].offset)..sharing[0].end();
+        let between = hole_end.take().map(|end| end..blocks.start);
         if sharing.iter().all(|entry| entry.kind == EntryKind::Gone) && was_given_back(file, &blocks, holes) {
-            counts.punched_bytes += blocks.end - blocks.start;
+            // A stretch takes the headers between its records along.
+            let headers = between.filter(|between| !between.is_empty() && was_given_back(file, between, holes));
+            counts.punched_bytes += blocks.end - headers.map_or(blocks.start, |headers| headers.start);
+            hole_end = Some(blocks.end);
         }
     }
     counts

@@ -17,6 +17,8 @@ enum Step {
     Punch(usize),
     /// Punches some that follow each other, one by one: whole blocks of small ones, and parts of them.
     PunchSome(usize, usize),
+    /// Punches the stretch around one of the records, where all are doomed but every so manyth.
+    PunchStretch(usize, u64),
     Sync,
     RemoveBelow(u32),
     /// The process ends without a word; the machine goes on.
@@ -40,10 +42,12 @@ fn step() -> impl Strategy<Value = Step> {
     let length = prop_oneof![4 => 0usize..300, 3 => 0usize..20_000, 1 => Just(4096usize)];
     prop_oneof![
         10 => proptest::collection::vec(length, 1..6).prop_map(Step::Append),
+        3 => proptest::collection::vec(2000usize..7000, 1..5).prop_map(Step::Append),
         // Crowds, whose records share blocks.
         5 => proptest::collection::vec(0usize..1500, 2..30).prop_map(Step::Append),
         4 => any::<usize>().prop_map(Step::Punch),
         3 => (any::<usize>(), 2usize..12).prop_map(|(first, count)| Step::PunchSome(first, count)),
+        4 => (any::<usize>(), 3u64..9).prop_map(|(index, spared)| Step::PunchStretch(index, spared)),
         1 => Just(Step::Sync),
         1 => (0u32..6).prop_map(Step::RemoveBelow),
         1 => Just(Step::Restart),
@@ -174,6 +178,7 @@ impl Run {
             }
             Step::Punch(index) => self.punch(*index, 1),
             Step::PunchSome(index, count) => self.punch(*index, *count),
+            Step::PunchStretch(index, spared) => self.punch_stretch(*index, *spared),
             Step::Sync => {
                 if journal.sync().is_ok() {
                     let gone = std::mem::take(&mut self.punched);
@@ -235,6 +240,21 @@ impl Run {
             if journal.punch(place, &name(number)).is_ok_and(|was_there| was_there) {
                 self.punched.insert(number);
             }
+        }
+    }
+
+    fn punch_stretch(&mut self, index: usize, spared: u64) {
+        let journal = self.journal.as_mut().unwrap();
+        let doomed = self.places.iter().filter(|(number, _)| !number.is_multiple_of(spared));
+        let doomed: crate::Doomed = doomed.map(|(&number, &place)| (place, name(number))).collect();
+        let mut places = doomed.keys().skip(index % doomed.len().max(1));
+        let Some(stretch) = places.find_map(|&place| journal.stretch_around(place, &doomed)) else { return };
+        let numbers: Vec<u64> = stretch.places().iter().map(|place| Self::number(&doomed[place])).collect();
+        self.promises.extend(numbers.iter().map(|&number| (number, Promise::Maybe)));
+        self.doomed.extend(&numbers);
+        self.places.retain(|number, _| !numbers.contains(number));
+        if journal.punch_stretch(stretch).is_ok() {
+            self.punched.extend(numbers);
         }
     }
 

@@ -1,11 +1,13 @@
 //! Collecting: the drives delete what due garbage rows name, then the rows go. In this order: a crash between the two
 //! deletes again what is gone already, which is no error.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::chunk_store::DOOMED_MAX;
 use cairn_core::{ChunkError, DriveId, Drives, LogIndex};
 use cairn_machine::row::{Row, Table};
 use cairn_machine::rows::garbage::{GarbageKey, GarbageRow};
@@ -84,9 +86,15 @@ async fn delete(
     }
     let mut gone = Vec::with_capacity(keys.len());
     let began = Instant::now();
-    for &key in keys.iter().take_while(|_| began.elapsed() < patience) {
+    // Names count up, so those that follow each other are likely to be neighbours on the drive. The next one stands last.
+    let mut left = keys.to_vec();
+    left.sort_by_key(|key| Reverse(key.chunk));
+    while began.elapsed() < patience
+        && let Some(key) = left.pop()
+    {
+        let doomed = left.iter().rev().take(DOOMED_MAX).map(|key| key.chunk).collect();
         let deleted = match drives.get(drive) {
-            Ok(store) => match tokio::time::timeout(patience, store.delete(key.chunk)).await {
+            Ok(store) => match tokio::time::timeout(patience, store.delete_around(key.chunk, doomed)).await {
                 Ok(deleted) => deleted,
                 // Whether it happened is found out by deleting again.
                 Err(_) => Err(ChunkError::Unavailable(drive, Arc::from("it takes too long for an answer"))),
@@ -94,7 +102,7 @@ async fn delete(
             Err(error) => Err(error),
         };
         match deleted {
-            Ok(_) => gone.push(key),
+            Ok(others) => gone.extend(left.extract_if(.., |key| others.contains(&key.chunk)).chain([key])),
             Err(error) => {
                 tracing::warn!(%drive, chunk = %key.chunk, %error, "garbage stays until the drive deletes it");
                 break;

@@ -1,7 +1,6 @@
-//! Putting and deleting.
+//! Putting, and whether a drive takes writes at all.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_core::{ChunkError, ChunkHead, ChunkName, ChunkRecord};
@@ -72,57 +71,10 @@ impl Core {
         Err(self.damaged(name, "another chunk of that name is here already".to_owned()))
     }
 
-    pub(super) async fn delete(self: &Arc<Self>, name: ChunkName) -> Result<bool, ChunkError> {
-        self.writable()?;
-        let held = self.names.lock(name).await;
-        let Some(place) = self.lookup(&name)? else { return Ok(false) };
-        let core = self.clone();
-        self.finished(tokio::spawn(core.punch(name, place, held)).await)?
-    }
-
-    async fn punch(self: Arc<Self>, name: ChunkName, place: Place, held: NameGuard) -> Result<bool, ChunkError> {
-        let before = self.index.remove(&name).map_err(|error| self.index_error(&error))?;
-        assert_eq!(before, Some(place), "the name was locked since it was looked up");
-        // In this order: see the field.
-        self.deletes.fetch_add(1, Ordering::SeqCst);
-        self.heads.remove(&name);
-        self.leave(place);
-        let punched = self.journal.punch(place, record_name(&name)).await;
-        let deleted = match punched {
-            Ok(true) => Ok(true),
-            Ok(false) => {
-                tracing::warn!(drive = %self.id, %name, %place, "a chunk to be deleted was gone already");
-                Ok(true)
-            }
-            Err(error) => match &*error {
-                // The record cannot be proven to be this chunk's, so its blocks stay until their segment goes; but the
-                // chunk is lost, and after the next start it would not be in the index either.
-                JournalError::Damaged { .. } | JournalError::WrongName { .. } => {
-                    tracing::warn!(drive = %self.id, %name, %error, "a chunk was deleted whose record is damaged");
-                    Ok(true)
-                }
-                _ => {
-                    // Still there: it is found again, and deleted again. Nobody else could enter the name meanwhile.
-                    self.index.insert(&name, place).map_err(|error| self.index_error(&error))?;
-                    self.enter(place);
-                    Err(self.punch_error(name, &error))
-                }
-            },
-        };
-        drop(held);
-        deleted
-    }
-
-    fn enter(&self, place: Place) {
+    pub(super) fn enter(&self, place: Place) {
         let mut ledger = self.ledger();
         ledger.chunks += 1;
         ledger.live_bytes += place.stored_bytes();
-    }
-
-    fn leave(&self, place: Place) {
-        let mut ledger = self.ledger();
-        ledger.chunks -= 1;
-        ledger.live_bytes -= place.stored_bytes();
     }
 
     /// Whether it takes writes, and if not, why. One that has failed never does again; one that hangs does as soon as it goes on.
@@ -134,7 +86,7 @@ impl Core {
         }
     }
 
-    fn writable(&self) -> Result<(), ChunkError> {
+    pub(super) fn writable(&self) -> Result<(), ChunkError> {
         self.takes_writes().map_err(|why| ChunkError::ReadOnly(self.id, why))
     }
 
@@ -162,15 +114,5 @@ impl Core {
                 self.unavailable(error.to_string())
             }
         }
-    }
-
-    /// A punch that failed leaves the record as it was and the writer sound, unless the journal says otherwise: a fault
-    /// to be counted, no reason to refuse writes.
-    fn punch_error(&self, name: ChunkName, error: &JournalError) -> ChunkError {
-        if let (JournalError::Io { .. }, None) = (error, self.journal.poisoned()) {
-            self.condition.fault(Some(name), error);
-            return self.unavailable(error.to_string());
-        }
-        self.write_error(error)
     }
 }

@@ -26,6 +26,8 @@ enum Step {
     /// Once more what is there: a retry.
     PutAgain(usize),
     Delete(usize),
+    /// One chunk, with an offer of all but every so manyth.
+    DeleteAround(usize, u64),
     Get(usize),
     ReadBack(usize),
     Sync,
@@ -50,6 +52,7 @@ fn step() -> impl Strategy<Value = Step> {
         12 => proptest::collection::vec(length, 1..8).prop_map(Step::Put),
         2 => any::<usize>().prop_map(Step::PutAgain),
         6 => any::<usize>().prop_map(Step::Delete),
+        4 => (any::<usize>(), 3u64..9).prop_map(|(index, spared)| Step::DeleteAround(index, spared)),
         2 => any::<usize>().prop_map(Step::Get),
         1 => any::<usize>().prop_map(Step::ReadBack),
         1 => Just(Step::Sync),
@@ -127,6 +130,21 @@ impl World {
     fn nth(&self, fate: Fate, index: usize) -> Option<(ChunkName, usize)> {
         let found: Vec<_> = self.chunks.iter().filter(|(_, (_, f))| *f == fate).map(|(n, (l, _))| (*n, *l)).collect();
         found.get(index % found.len().max(1)).copied()
+    }
+
+    async fn delete_around(&mut self, drive: &Drive, index: usize, spared: u64) {
+        let Some((name, _)) = self.nth(Fate::Stored, index) else { return };
+        let stored = self.chunks.iter().filter(|(_, (_, fate))| *fate == Fate::Stored).map(|(name, _)| *name);
+        let near = |other: &ChunkName| other.write.counter.abs_diff(name.write.counter) < 8;
+        let doomed: Vec<_> = stored.filter(near).filter(|other| !other.write.counter.is_multiple_of(spared)).collect();
+        let (others, fate) = match drive.delete_around(name, doomed.clone()).await {
+            Ok(others) => (others, Fate::Deleted),
+            Err(_) => (doomed.clone(), Fate::Unknown),
+        };
+        assert!(others.iter().all(|other| doomed.contains(other)), "{others:?} were not all offered");
+        for gone in others.iter().chain([&name]) {
+            self.chunks.get_mut(gone).unwrap().1 = fate;
+        }
     }
 
     fn powerless(&self) -> bool {
@@ -248,6 +266,7 @@ impl World {
                     assert!(excuse || !matches!(answer, Err(ChunkError::Damaged { .. })), "{answer:?}");
                 }
             }
+            Step::DeleteAround(index, spared) => self.delete_around(drive, index, spared).await,
             Step::Delete(index) => {
                 if let Some((name, length)) = self.nth(Fate::Stored, index) {
                     let fate = match drive.delete(name).await {

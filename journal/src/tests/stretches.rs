@@ -1,0 +1,109 @@
+//! Neighbours that go with one hole, and all that must not go with them.
+
+use super::*;
+use crate::{BLOCK_BYTES, Doomed};
+
+const LONG: usize = 10_000;
+const SEGMENT_BYTES: u64 = 8 << 20;
+
+/// A sealed segment with records of these lengths, each in a group of its own and named by its index.
+fn sealed(files: &FaultyFiles, lengths: &[usize]) -> (Journal, Vec<Place>) {
+    let (journal, places) = active(files, lengths);
+    drop(journal);
+    (open(files).0, places)
+}
+
+fn active(files: &FaultyFiles, lengths: &[usize]) -> (Journal, Vec<Place>) {
+    let mut journal = try_open(files, options(2, SEGMENT_BYTES)).unwrap().0;
+    let places = (0..).zip(lengths).map(|(n, &length)| journal.append_group(vec![append(n, length)]).unwrap()[0]);
+    let places = places.collect();
+    (journal, places)
+}
+
+fn all(places: &[Place]) -> Doomed {
+    places.iter().copied().zip((0..).map(name)).collect()
+}
+
+fn around(journal: &Journal, place: Place, doomed: &Doomed) -> Vec<Place> {
+    journal.stretch_around(place, doomed).map_or(Vec::new(), |stretch| stretch.places().to_vec())
+}
+
+#[test]
+fn neighbours_go_with_one_hole_and_the_figures_are_the_filesystems() {
+    let files = disk(1);
+    let (mut journal, places) = sealed(&files, &[LONG; 8]);
+    let mut doomed = all(&places);
+    doomed.retain(|place, _| ![places[1], places[6]].contains(place));
+    let stretch = journal.stretch_around(places[3], &doomed).unwrap();
+    assert_eq!(stretch.places(), &places[2..6]);
+    let before = files.changes();
+    journal.punch_stretch(stretch).unwrap();
+    assert_eq!(files.changes() - before, 1);
+    journal.sync().unwrap();
+    let usage = journal.usage();
+    assert_eq!(usage.punched_bytes, 4 * places[0].stored_bytes() + 3 * BLOCK_BYTES, "with the headers between");
+    assert_eq!(usage.allocated_bytes(), segment_file(&files, places[0].segment).allocated_bytes().unwrap());
+    files.crash();
+    let (journal, ..) = open(&files);
+    assert_eq!(journal.usage(), usage);
+    [0, 1, 6, 7].into_iter().for_each(|n| check_record(&journal, places[n], n as u64, LONG));
+}
+
+#[test]
+fn a_stretch_ends_at_whatever_is_not_proven_to_be_doomed() {
+    // The third takes one block, as a header does; the sixth is small.
+    let (mut journal, places) = sealed(&disk(1), &[LONG, LONG, 3000, LONG, LONG, 100, LONG]);
+    let mut doomed = all(&places);
+    assert_eq!(around(&journal, places[1], &doomed), places[..5]);
+    assert_eq!(around(&journal, places[5], &doomed), []);
+    doomed.insert(places[2], name(77));
+    assert_eq!(around(&journal, places[1], &doomed), places[..2], "another name");
+    assert_eq!(around(&journal, places[2], &doomed), []);
+    doomed.remove(&places[2]);
+    doomed.insert(Place { length: places[2].length + 1, ..places[2] }, name(2));
+    assert_eq!(around(&journal, places[3], &doomed), places[3..5], "another length");
+    assert!(journal.punch(places[2], &name(2)).unwrap());
+    assert_eq!(around(&journal, places[1], &all(&places)), places[..2], "gone, and counted as gone");
+}
+
+#[test]
+fn there_is_none_without_a_sound_footer_and_without_holes() {
+    let (journal, places) = active(&disk(1), &[LONG; 3]);
+    assert_eq!(around(&journal, places[1], &all(&places)), []);
+    let (journal, places) =
+        sealed(&FaultyFiles::new(1, FaultPlan { punches: false, ..FaultPlan::default() }), &[LONG; 3]);
+    assert_eq!(around(&journal, places[1], &all(&places)), []);
+    let files = disk(1);
+    let (journal, places) = sealed(&files, &[LONG; 3]);
+    files.flip_bit(&segment_path(places[0].segment), places[2].end(), 0).unwrap();
+    assert_eq!(around(&journal, places[1], &all(&places)), []);
+}
+
+#[test]
+fn holes_are_bounded_and_the_last_one_takes_the_segment() {
+    let (mut journal, places) = sealed(&disk(1), &[1_000_000; 6]);
+    for expected in places.chunks(4) {
+        let stretch = journal.stretch_around(expected[0], &all(&places)).unwrap();
+        assert_eq!(stretch.places(), expected);
+        journal.punch_stretch(stretch).unwrap();
+    }
+    assert_eq!(journal.usage().segments, 0);
+}
+
+#[test]
+fn a_record_whose_groups_header_went_is_found_when_the_footer_rots() {
+    let files = disk(1);
+    let (mut journal, mut places) = active(&files, &[LONG]);
+    places.extend(journal.append_group(vec![append(1, LONG), append(2, LONG), append(3, 10), append(4, 10)]).unwrap());
+    drop(journal);
+    let (mut journal, ..) = open(&files);
+    let stretch = journal.stretch_around(places[0], &all(&places[..2])).unwrap();
+    journal.punch_stretch(stretch).unwrap();
+    journal.close().unwrap();
+    files.flip_bit(&segment_path(places[0].segment), places[4].end(), 0).unwrap();
+    let (journal, recovery, _) = open(&files);
+    assert_eq!((recovery.segments_scanned, recovery.records), (1, 3));
+    [(2, LONG), (3, 10), (4, 10)]
+        .into_iter()
+        .for_each(|(n, length)| check_record(&journal, places[n], n as u64, length));
+}

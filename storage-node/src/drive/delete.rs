@@ -1,0 +1,131 @@
+//! Deleting: out of the index first, then the hole. Both in a task of its own, which holds the names until it is done.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use cairn_core::{ChunkError, ChunkName};
+use cairn_journal::{JournalError, Place, Stretch};
+
+use super::Core;
+use crate::name_locks::NameGuard;
+use crate::verify::record_name;
+
+/// Chunks that go with one hole, while nobody else can do anything to them.
+struct Neighbours {
+    stretch: Stretch,
+    places: BTreeMap<ChunkName, Place>,
+    _held: Vec<NameGuard>,
+}
+
+impl Core {
+    pub(super) async fn delete(self: &Arc<Self>, name: ChunkName) -> Result<bool, ChunkError> {
+        self.writable()?;
+        let held = self.names.lock(name).await;
+        let Some(place) = self.lookup(&name)? else { return Ok(false) };
+        let core = self.clone();
+        self.finished(tokio::spawn(core.punch(name, place, held)).await)?
+    }
+
+    async fn punch(self: Arc<Self>, name: ChunkName, place: Place, held: NameGuard) -> Result<bool, ChunkError> {
+        self.forget(&name, place)?;
+        let punched = self.journal.punch(place, record_name(&name)).await;
+        let deleted = match punched {
+            Ok(true) => Ok(true),
+            Ok(false) => {
+                tracing::warn!(drive = %self.id, %name, %place, "a chunk to be deleted was gone already");
+                Ok(true)
+            }
+            Err(error) => match &*error {
+                // The record cannot be proven to be this chunk's, so its blocks stay until their segment goes; but the
+                // chunk is lost, and after the next start it would not be in the index either.
+                JournalError::Damaged { .. } | JournalError::WrongName { .. } => {
+                    tracing::warn!(drive = %self.id, %name, %error, "a chunk was deleted whose record is damaged");
+                    Ok(true)
+                }
+                _ => {
+                    self.recall(&name, place)?;
+                    Err(self.punch_error(name, &error))
+                }
+            },
+        };
+        drop(held);
+        deleted
+    }
+
+    pub(super) async fn delete_around(
+        self: &Arc<Self>,
+        name: ChunkName,
+        doomed: Vec<ChunkName>,
+    ) -> Result<Vec<ChunkName>, ChunkError> {
+        self.writable()?;
+        match self.neighbours(name, doomed).await? {
+            Some(neighbours) => self.finished(tokio::spawn(self.clone().punch_together(name, neighbours)).await)?,
+            None => self.delete(name).await.map(|_| Vec::new()),
+        }
+    }
+
+    /// A chunk and those of the doomed that lie beside it. None where there are none, or one was deleted meanwhile.
+    async fn neighbours(&self, name: ChunkName, doomed: Vec<ChunkName>) -> Result<Option<Neighbours>, ChunkError> {
+        let Some(place) = self.lookup(&name)? else { return Ok(None) };
+        let mut names = BTreeMap::new();
+        for other in doomed {
+            names.extend(self.lookup(&other)?.map(|place| (place, other)));
+        }
+        names.insert(place, name);
+        let records = names.iter().map(|(place, name)| (*place, record_name(name))).collect();
+        let stretch = self.journal.stretch_around(place, records).await.map_err(|error| self.write_error(&error))?;
+        let Some(stretch) = stretch else { return Ok(None) };
+        let places: BTreeMap<ChunkName, Place> = stretch.places().iter().map(|place| (names[place], *place)).collect();
+        let mut held = Vec::with_capacity(places.len());
+        // In the order of names, so that no two callers wait for each other.
+        for (name, place) in &places {
+            held.push(self.names.lock(*name).await);
+            if self.lookup(name)? != Some(*place) {
+                return Ok(None);
+            }
+        }
+        Ok(Some(Neighbours { stretch, places, _held: held }))
+    }
+
+    /// Says who went beside the one of this name.
+    async fn punch_together(self: Arc<Self>, name: ChunkName, all: Neighbours) -> Result<Vec<ChunkName>, ChunkError> {
+        let Neighbours { stretch, places, _held } = all;
+        places.iter().try_for_each(|(name, place)| self.forget(name, *place))?;
+        if let Err(error) = self.journal.punch_stretch(stretch).await {
+            places.iter().try_for_each(|(name, place)| self.recall(name, *place))?;
+            return Err(self.punch_error(name, &error));
+        }
+        Ok(places.into_keys().filter(|other| *other != name).collect())
+    }
+
+    /// Nobody finds a chunk any more.
+    fn forget(&self, name: &ChunkName, place: Place) -> Result<(), ChunkError> {
+        let before = self.index.remove(name).map_err(|error| self.index_error(&error))?;
+        assert_eq!(before, Some(place), "the name was locked since it was looked up");
+        // In this order: see the field.
+        self.deletes.fetch_add(1, Ordering::SeqCst);
+        self.heads.remove(name);
+        let mut ledger = self.ledger();
+        ledger.chunks -= 1;
+        ledger.live_bytes -= place.stored_bytes();
+        Ok(())
+    }
+
+    /// It is still there: it is found again, and deleted again. Nobody else could enter the name meanwhile.
+    fn recall(&self, name: &ChunkName, place: Place) -> Result<(), ChunkError> {
+        self.index.insert(name, place).map_err(|error| self.index_error(&error))?;
+        self.enter(place);
+        Ok(())
+    }
+
+    /// A punch that failed leaves the record as it was and the writer sound, unless the journal says otherwise: a fault
+    /// to be counted, no reason to refuse writes.
+    fn punch_error(&self, name: ChunkName, error: &JournalError) -> ChunkError {
+        if let (JournalError::Io { .. }, None) = (error, self.journal.poisoned()) {
+            self.condition.fault(Some(name), error);
+            return self.unavailable(error.to_string());
+        }
+        self.write_error(error)
+    }
+}
