@@ -75,6 +75,11 @@ pub fn checksum(checksum: &Checksum) -> String {
     }
 }
 
+/// What a checksum is called that is over the checksums of parts, and one that is over the bytes.
+pub fn checksum_type(of_parts: bool) -> &'static str {
+    if of_parts { ChecksumType::COMPOSITE } else { ChecksumType::FULL_OBJECT }
+}
+
 macro_rules! put_value {
     ($checksum:ident, $output:ident) => {
         let value = Some(self::checksum($checksum));
@@ -99,7 +104,7 @@ macro_rules! put_checksum {
             $(#[$doc])*
             pub fn $function(checksum: &Checksum, output: &mut $output) {
                 put_value!(checksum, output);
-                let kind = if checksum.parts.is_some() { ChecksumType::COMPOSITE } else { ChecksumType::FULL_OBJECT };
+                let kind = checksum_type(checksum.parts.is_some());
                 output.checksum_type = Some(ChecksumType::from_static(kind));
             }
         )*

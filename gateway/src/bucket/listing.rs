@@ -110,7 +110,7 @@ fn name_of(entry: &ListEntry) -> &str {
 pub(crate) fn checksum(attributes: &Attributes) -> (Option<Vec<ChecksumAlgorithm>>, Option<ChecksumType>) {
     let Some(checksum) = &attributes.checksum else { return (None, None) };
     let name = digest::name_and_length(checksum.kind).0.to_ascii_uppercase();
-    let kind = if checksum.parts.is_some() { ChecksumType::COMPOSITE } else { ChecksumType::FULL_OBJECT };
+    let kind = names::checksum_type(checksum.parts.is_some());
     (Some(vec![ChecksumAlgorithm::from(name)]), Some(ChecksumType::from_static(kind)))
 }
 

@@ -10,6 +10,7 @@ use s3s::dto::{ChecksumAlgorithm, ChecksumType, CompleteMultipartUploadInput, Co
 use s3s::{S3Result, s3_error};
 
 use crate::digest::{self, combine};
+use crate::names;
 
 /// What a request that begins an upload asks for, from its two headers.
 pub fn asked(algorithm: Option<&str>, kind: Option<&str>) -> S3Result<Option<UploadChecksum>> {
@@ -35,7 +36,7 @@ pub fn asked(algorithm: Option<&str>, kind: Option<&str>) -> S3Result<Option<Upl
         return Err(s3_error!(
             InvalidRequest,
             "The {} checksum type cannot be used with the {} checksum algorithm.",
-            type_name(full_object),
+            names::checksum_type(!full_object),
             name(checksum).to_ascii_lowercase()
         ));
     }
@@ -89,14 +90,10 @@ fn name(kind: ChecksumKind) -> String {
     digest::name_and_length(kind).0.to_ascii_uppercase()
 }
 
-fn type_name(full_object: bool) -> &'static str {
-    if full_object { ChecksumType::FULL_OBJECT } else { ChecksumType::COMPOSITE }
-}
-
 /// What an upload's checksum is called in answers.
 pub fn shown(asked: Option<UploadChecksum>) -> (Option<ChecksumAlgorithm>, Option<ChecksumType>) {
     let algorithm = asked.map(|asked| ChecksumAlgorithm::from(name(asked.kind)));
-    (algorithm, asked.map(|asked| ChecksumType::from_static(type_name(asked.full_object))))
+    (algorithm, asked.map(|asked| ChecksumType::from_static(names::checksum_type(!asked.full_object))))
 }
 
 macro_rules! said {

@@ -279,10 +279,7 @@ impl Completion {
                 "The provided 'x-amz-mp-object-size' header value {said} does not match what was computed: {size}"
             ));
         }
-        let kind = checksum.map(|checksum| match checksum.parts {
-            Some(_) => ChecksumType::COMPOSITE,
-            None => ChecksumType::FULL_OBJECT,
-        });
+        let kind = checksum.map(|checksum| names::checksum_type(checksum.parts.is_some()));
         if self.checksum_type.as_ref().is_some_and(|said| Some(said.as_str()) != kind) {
             return Err(s3_error!(
                 InvalidRequest,

@@ -3,7 +3,7 @@
 use cairn_machine::rows::lock::VersionLock;
 use cairn_machine::rows::object::{Attributes, Checksum, Etag};
 use http::{HeaderMap, HeaderName, HeaderValue};
-use s3s::dto::{ChecksumType, Timestamp, TimestampFormat};
+use s3s::dto::{Timestamp, TimestampFormat};
 use s3s::{S3Error, S3Result, header};
 
 use crate::encryption::asked::AES256;
@@ -64,8 +64,7 @@ impl Said {
     pub fn checksum(&mut self, checksum: &Checksum, composite: bool) -> S3Result<()> {
         let name = named("x-amz-checksum-", digest::name_and_length(checksum.kind).0)?;
         self.text(name, Some(&names::checksum(checksum)))?;
-        let kind = if composite { ChecksumType::COMPOSITE } else { ChecksumType::FULL_OBJECT };
-        self.text(header::X_AMZ_CHECKSUM_TYPE, Some(kind))
+        self.text(header::X_AMZ_CHECKSUM_TYPE, Some(names::checksum_type(composite)))
     }
 
     /// Says how it is encrypted.

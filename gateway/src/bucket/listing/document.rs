@@ -4,12 +4,12 @@ use std::fmt::{Display, Write as _};
 
 use cairn_core::WallTime;
 use cairn_machine::rows::object::Attributes;
-use s3s::dto::{ChecksumType, Owner};
+use s3s::dto::Owner;
 use time::UtcDateTime;
 
 use crate::answer::Written;
 use crate::bucket::url_encoding;
-use crate::digest;
+use crate::{digest, names};
 
 const BEGIN: &str =
     r#"<?xml version="1.0" encoding="UTF-8"?><ListBucketResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/">"#;
@@ -75,7 +75,7 @@ impl Document {
             if let Some(checksum) = &attributes.checksum {
                 let name = digest::name_and_length(checksum.kind).0.chars().map(|letter| letter.to_ascii_uppercase());
                 within.element("ChecksumAlgorithm", |within| within.xml.extend(name));
-                let kind = if checksum.parts.is_some() { ChecksumType::COMPOSITE } else { ChecksumType::FULL_OBJECT };
+                let kind = names::checksum_type(checksum.parts.is_some());
                 within.element("ChecksumType", |within| within.xml.push_str(kind));
             }
             within.value("ETag", format_args!("\"{}\"", attributes.etag));
