@@ -17,13 +17,13 @@ use cairn_cluster::network::Network;
 use cairn_cluster::network::simulated::{Faults, SimulatedNetwork};
 use cairn_cluster::network::tcp::TcpNetwork;
 use cairn_cluster::server::{Listener, ListenerOptions};
-use cairn_cluster::service::{ServiceId, Services};
+use cairn_cluster::service::{Declined, Failure, Method, Reply, Request, Service, ServiceId, Services};
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
 use cairn_core::clock::ManualClock;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{
-    ChunkError, ChunkHead, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, ClusterId, DriveId, Drives, Entropy as _,
-    NodeId, WallTime,
+    ChunkError, ChunkHead, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, ClusterId, DriveId, Drives, Entropy, NodeId,
+    WallTime,
 };
 use cairn_journal::Shell;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFiles};
@@ -62,6 +62,20 @@ fn local(seed: u64) -> Arc<Drive> {
     open(format(&FaultyFiles::new(seed, FaultPlan::default())), seed)
 }
 
+async fn connected(
+    service: Arc<dyn Service>,
+    theirs: &dyn Network,
+    ours: Arc<dyn Network>,
+    entropy: Arc<dyn Entropy>,
+) -> (Arc<RemoteDrive>, Listener) {
+    let services = Services::default().with(ServiceId::CHUNKS, service);
+    let listening = ListenerOptions { node: OWNER, keys: key(&SECRET).into(), address: loopback(), services };
+    let listener = Listener::start(listening, theirs, entropy.clone()).await.unwrap();
+    let pool = Pool::new(NodeId(1), key(&SECRET), ours, entropy);
+    pool.set_address(OWNER, listener.address());
+    (RemoteDrive::new(pool, OWNER, DRIVE), listener)
+}
+
 /// A drive, and another node's view of it. The listener lives as long as the view.
 #[derive(Debug)]
 struct Across {
@@ -83,12 +97,7 @@ impl Across {
     ) -> Self {
         let entropy = SeededEntropy::new(seed);
         let drives = Drives::new([drive]);
-        let services = Services::default().with(ServiceId::CHUNKS, ChunkService::new(drives.clone(), &*entropy));
-        let listening = ListenerOptions { node: OWNER, keys: key(&SECRET).into(), address: loopback(), services };
-        let listener = Listener::start(listening, theirs, entropy.clone()).await.unwrap();
-        let pool = Pool::new(NodeId(1), key(&SECRET), ours, entropy);
-        pool.set_address(OWNER, listener.address());
-        let remote = RemoteDrive::new(pool, OWNER, DRIVE);
+        let (remote, listener) = connected(ChunkService::new(drives.clone(), &*entropy), theirs, ours, entropy).await;
         let across = Self { remote, stubborn, theirs: drives, _listener: listener };
         across.again(|| across.remote.refresh().boxed()).await.unwrap();
         across
@@ -205,6 +214,38 @@ async fn the_suite_over_a_network_that_cuts_delays_and_corrupts() {
         Arc::new(Across::over(&network, local(made.get()), true, made.get()).await) as Arc<dyn ChunkStore>
     })
     .await;
+}
+
+/// A node of the release before, which deletes one by one.
+#[derive(Debug)]
+struct Older(Arc<dyn Service>);
+
+impl Service for Older {
+    fn answer(&self, request: Request) -> BoxFuture<'_, Result<Reply, Failure>> {
+        match request.method {
+            Method(9) => async { Err(Declined::NoMethod.into()) }.boxed(),
+            _ => self.0.answer(request),
+        }
+    }
+}
+
+#[tokio::test]
+async fn neighbours_go_with_one_call_and_an_older_node_deletes_the_one() {
+    for older in [false, true] {
+        let (drive, entropy) = (local(1), SeededEntropy::new(1));
+        // The first segment is full after eight.
+        for counter in 0..9 {
+            drive.put(record(name(counter, 0), 1_000_000)).await.unwrap();
+        }
+        let service = ChunkService::new(Drives::new([drive as Arc<dyn ChunkStore>]), &*entropy);
+        let service: Arc<dyn Service> = if older { Arc::new(Older(service)) } else { service };
+        let (remote, _listener) = connected(service, &TcpNetwork, TcpNetwork::shared(), entropy).await;
+        let doomed = [1, 3, 5].map(|counter| name(counter, 0));
+        let others = remote.delete_around(name(2, 0), doomed.to_vec()).await.unwrap();
+        assert_eq!(others, doomed[..if older { 0 } else { 2 }]);
+        let health = remote.health();
+        assert_eq!((health.chunks, health.writable), (8 - others.len() as u64, Ok(())));
+    }
 }
 
 /// Puts over a bad network onto a disk that loses power: whatever was acknowledged is there afterwards, whole.

@@ -13,8 +13,8 @@ use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_journal::files::real::RealFiles;
 use cairn_journal::{
-    Append, BodyReader, Damage, File, Files, Journal, JournalHandle, Options, Owner, OwnerKind, RecordHead, RecordInfo,
-    RecordName, Shell,
+    Append, BodyReader, Damage, Doomed, File, Files, Journal, JournalHandle, Options, Owner, OwnerKind, RecordHead,
+    RecordInfo, RecordName, Shell,
 };
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
@@ -25,7 +25,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 
-/// Believes everything: these journals are empty when they are opened.
+/// Believes everything: nothing happens to these journals.
 struct Nobody;
 
 impl Owner for Nobody {
@@ -42,7 +42,7 @@ fn directory() -> tempfile::TempDir {
 
 fn journal(dir: &Path) -> Journal {
     let options = Options::new(OwnerKind(*b"bench\0\0\0"), SystemClock::start(), SystemEntropy::shared());
-    Journal::open(RealFiles::shared(), dir, options, &mut Nobody).expect("an empty journal opens").0
+    Journal::open(RealFiles::shared(), dir, options, &mut Nobody).expect("a journal opens").0
 }
 
 /// A record of bytes that were there before: what making them costs is not the journal's.
@@ -174,6 +174,9 @@ fn crowd(criterion: &mut Criterion) {
     group.finish();
 }
 
+/// How often each side of a ratio has its turn.
+const TURNS: usize = 9;
+
 /// How a ratio is meant.
 #[derive(Clone, Copy)]
 enum Ratio {
@@ -185,7 +188,6 @@ enum Ratio {
 
 /// Ours and its floor by turns, so that a neighbour's load falls on both alike; the middle of each, and their ratio.
 fn against<'a>(what: &str, aim: &str, ratio: Ratio, ours: &'a mut dyn FnMut(), floor: &'a mut dyn FnMut()) {
-    const TURNS: usize = 9;
     let mut times = [const { Vec::new() }; 2];
     for _ in 0..TURNS {
         for (times, act) in times.iter_mut().zip([&mut *ours, &mut *floor]) {
@@ -301,6 +303,45 @@ fn ratios(_: &mut Criterion) {
     }
 }
 
+/// A sealed segment of chunks as 64 small PUTs make them, deleted in their order.
+fn deleting(_: &mut Criterion) {
+    let filled = |_| {
+        let dir = directory();
+        let mut writing = journal(dir.path());
+        let written = (0..256u32).map(|number| {
+            let name = RecordName::new(&number.to_be_bytes());
+            let chunk = Append::new(name, Bytes::new(), vec![Bytes::from_static(&[42; 64 * KIB])]);
+            (writing.append_group(vec![chunk]).expect("the disk has room")[0], name)
+        });
+        let doomed: Doomed = written.collect();
+        // The next start seals it.
+        drop(writing);
+        (journal(dir.path()), doomed, dir)
+    };
+    let deleter = |together: bool| {
+        let mut journals: Vec<_> = (0..TURNS).map(filled).collect();
+        move || {
+            let (mut journal, mut doomed, _dir) = journals.pop().expect("there is one for each turn");
+            while let Some((&place, name)) = doomed.first_key_value() {
+                if together && let Some(stretch) = journal.stretch_around(place, &doomed) {
+                    doomed.retain(|place, _| !stretch.places().contains(place));
+                    journal.punch_stretch(stretch).expect("the disk makes holes");
+                } else {
+                    journal.punch(place, name).expect("the disk makes holes");
+                    doomed.remove(&place);
+                }
+            }
+        }
+    };
+    against(
+        "256 chunks of 64 KiB deleted in stretches, and one by one",
+        "none",
+        Ratio::Speed,
+        &mut deleter(true),
+        &mut deleter(false),
+    );
+}
+
 fn start(dir: &Path) -> JournalHandle {
     JournalHandle::start(journal(dir), Shell::Thread, "bench", JournalHandle::QUEUE_BYTES).expect("a thread starts")
 }
@@ -308,6 +349,6 @@ fn start(dir: &Path) -> JournalHandle {
 criterion_group! {
     name = benches;
     config = Criterion::default().sample_size(20);
-    targets = ratios, by_turns, alone, crowd
+    targets = ratios, deleting, by_turns, alone, crowd
 }
 criterion_main!(benches);

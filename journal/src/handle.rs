@@ -25,7 +25,7 @@ use crate::name::RecordName;
 use crate::place::Place;
 use crate::reader::Reader;
 use crate::record::Append;
-use crate::stretch::{Doomed, Stretch};
+use crate::stretch::{Doomed, Stretch, has_company};
 use crate::usage::Usage;
 
 mod worker;
@@ -144,7 +144,7 @@ impl JournalHandle {
 
     /// As [`Journal::stretch_around`](crate::Journal::stretch_around). A record without neighbours does not wait for the writer.
     pub async fn stretch_around(&self, place: Place, doomed: Doomed) -> Shared<Option<Stretch>> {
-        if !self.inner.reader.may_be_in_a_stretch(place, &doomed) {
+        if !has_company(place, &doomed) {
             return Ok(None);
         }
         self.control(move |journal| Ok(journal.stretch_around(place, &doomed))).await

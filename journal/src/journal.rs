@@ -75,13 +75,9 @@ impl Journal {
         self.writer.punch(place, expected)
     }
 
-    /// Those of the doomed that can be punched together with one of them, itself included. Changes nothing.
-    pub fn stretch_around(&self, place: Place, doomed: &Doomed) -> Option<Stretch> {
-        // A footer that cannot be read is no reason for records to stay. Whoever punches one hears what else is wrong.
-        self.reader.stretch_around(place, doomed).unwrap_or_else(|error| {
-            tracing::debug!(%place, %error, "a record is deleted alone");
-            None
-        })
+    /// Those of the doomed that can be punched together with one of them, itself included. Deletes nothing.
+    pub fn stretch_around(&mut self, place: Place, doomed: &Doomed) -> Option<Stretch> {
+        self.writer.stretch_around(place, doomed)
     }
 
     /// As [`Self::punch`], for a stretch of this journal of which no record was punched since. After an error any of them may be gone.

@@ -17,7 +17,7 @@ use crate::name::RecordName;
 use crate::place::Place;
 use crate::record::{Record, RecordHead, RecordInfo};
 use crate::segments::Segments;
-use crate::stretch::{Doomed, Stretch};
+use crate::stretch;
 use crate::usage::Usage;
 
 /// Reads a journal's records. Cheap to clone; shared between threads.
@@ -152,19 +152,9 @@ impl Reader {
         self.segments.ordinals()
     }
 
-    /// Whether it is worth reading a footer for that. Never blocks.
-    pub(crate) fn may_be_in_a_stretch(&self, place: Place, doomed: &Doomed) -> bool {
-        let sealed = self.segments.get(place.segment).is_some_and(|segment| segment.counts().sealed);
-        sealed && Stretch::may_be_around(place, doomed)
-    }
-
-    /// See [`crate::Journal::stretch_around`].
-    pub(crate) fn stretch_around(&self, place: Place, doomed: &Doomed) -> Result<Option<Stretch>, JournalError> {
-        if !self.may_be_in_a_stretch(place, doomed) {
-            return Ok(None);
-        }
-        let (_, file) = self.segments.file(place)?;
-        Stretch::around(&*file, place, doomed).map_err(|source| self.failed(place, source))
+    /// Whether a record can be part of a [`Stretch`](crate::Stretch) at all. Never blocks.
+    pub fn may_join_a_stretch(&self, place: Place) -> bool {
+        stretch::may_join(&self.segments, place)
     }
 
     fn fetch(&self, file: &dyn File, place: Place, range: Range<u64>) -> Result<Bytes, JournalError> {

@@ -4,18 +4,20 @@
 //! | header | lives | header | doomed | header | doomed | doomed | header | lives | footer |
 //!                           '------------ one hole -------------'
 //! ```
-//! Only in sealed segments. Their footer vouches for each name, so no record is read, and for there being nothing between two
-//! records but headers of groups, which it has made needless. See `docs/adr/0052-neighbours-are-deleted-with-one-hole.md`.
+//! Only in sealed segments. Their footer vouches for each name, so no record is read, and for nothing living between two that it
+//! lists. A header goes only with all of its group. See `docs/adr/0052-neighbours-are-deleted-with-one-hole.md`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 
+use crate::error::JournalError;
 use crate::files::File;
-use crate::format::{BLOCK_BYTES, Entry, Look, is_small};
+use crate::format::{BLOCK_BYTES, Entry, Footer, Look, SegmentKey, is_small};
 use crate::name::RecordName;
 use crate::place::Place;
 use crate::sealed::{Holes, Presence, RollCall, read_footer};
+use crate::segments::Segments;
 
 /// The longest hole for several records: appends wait while it is made.
 const STRETCH_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -38,47 +40,104 @@ impl Stretch {
     pub(crate) fn blocks(&self) -> Range<u64> {
         self.places[0].offset..self.places[self.places.len() - 1].end()
     }
+}
 
-    /// Whether another of the doomed lies no further away than a header is long.
-    pub(crate) fn may_be_around(place: Place, doomed: &Doomed) -> bool {
-        let follow = |first: Place, second: Place| {
-            first.segment == second.segment
-                && !is_small(first.length.min(second.length))
-                && second.offset <= first.end() + BLOCK_BYTES
-                && second.end() - first.offset <= STRETCH_BYTES_MAX
-        };
-        doomed.range(..place).next_back().is_some_and(|(&before, _)| follow(before, place))
-            || doomed.range(place..).nth(1).is_some_and(|(&behind, _)| follow(place, behind))
+/// Finds stretches.
+#[derive(Debug, Default)]
+pub(crate) struct Stretches {
+    /// The one that was read last: the next stretch is likely to be in the same segment.
+    footer: Option<Footer>,
+    /// Segments in which none is looked for any more. A disk may take seconds to fail at a footer, and appends wait meanwhile.
+    barren: BTreeSet<u32>,
+}
+
+impl Stretches {
+    /// See [`crate::Journal::stretch_around`].
+    pub fn around(&mut self, segments: &Segments, place: Place, doomed: &Doomed) -> Option<Stretch> {
+        if !may_join(segments, place) || !has_company(place, doomed) || self.barren.contains(&place.segment) {
+            return None;
+        }
+        self.look(segments, place, doomed).unwrap_or_else(|error| {
+            tracing::warn!(segment = place.segment, %error, "the records of a segment are deleted one by one");
+            self.barren.insert(place.segment);
+            None
+        })
     }
 
-    /// The doomed around one of them, in a sealed segment. None where it is alone, or the filesystem makes no holes.
-    pub(crate) fn around(file: &dyn File, place: Place, doomed: &Doomed) -> io::Result<Option<Self>> {
-        let length = file.len()?;
-        if Holes::of(file, length)? == Holes::Nothing {
-            return Ok(None);
-        }
-        let Look::Sound(footer) = read_footer(file, place.segment, length)? else { return Ok(None) };
-        let listed = &footer.entries[..];
-        let place_of = |entry: &Entry| Place { offset: entry.offset, length: entry.length, ..place };
-        let Ok(at) = listed.binary_search_by_key(&place, place_of) else { return Ok(None) };
-        let mut roll = RollCall::new(file);
-        let mut goes = |entry: &Entry| -> io::Result<bool> {
-            let named = doomed.get(&place_of(entry)).is_some_and(|name| entry.name == Some(*name));
-            Ok(named
-                && !is_small(entry.length)
-                && roll.presence(&footer.trailer.key, entry, Holes::Tell)? == Presence::There)
-        };
-        if !goes(&listed[at])? {
-            return Ok(None);
-        }
-        let fits = |first: usize, last: usize| listed[last].end() - listed[first].offset <= STRETCH_BYTES_MAX;
-        let (mut first, mut last) = (at, at);
-        while first > 0 && fits(first - 1, last) && goes(&listed[first - 1])? {
-            first -= 1;
-        }
-        while last + 1 < listed.len() && fits(first, last + 1) && goes(&listed[last + 1])? {
-            last += 1;
-        }
-        Ok((first < last).then(|| Self { places: listed[first..=last].iter().map(place_of).collect() }))
+    /// A segment was removed.
+    pub fn forget(&mut self, ordinal: u32) {
+        self.barren.remove(&ordinal);
+        self.footer.take_if(|footer| footer.trailer.key.ordinal == ordinal);
     }
+
+    fn look(&mut self, segments: &Segments, place: Place, doomed: &Doomed) -> Result<Option<Stretch>, JournalError> {
+        let (segment, file) = segments.file(place)?;
+        let failed = |source| JournalError::io("read the footer of", &segments.path(place.segment), source);
+        if self.footer.as_ref().is_none_or(|footer| footer.trailer.key != segment.key) {
+            self.footer = footer_for_holes(&*file, &segment.key).map_err(failed)?;
+        }
+        let Some(footer) = &self.footer else {
+            self.barren.insert(place.segment);
+            return Ok(None);
+        };
+        listed_around(&*file, footer, place, doomed).map_err(failed)
+    }
+}
+
+/// Whether a record is of the kind that stretches are made of.
+pub(crate) fn may_join(segments: &Segments, place: Place) -> bool {
+    let is_sealed = || segments.get(place.segment).is_some_and(|segment| segment.counts().sealed);
+    !is_small(place.length) && place.length < STRETCH_BYTES_MAX && is_sealed()
+}
+
+/// Whether it is worth reading a footer: another of the doomed lies no further away than most headers are long.
+pub(crate) fn has_company(place: Place, doomed: &Doomed) -> bool {
+    let follow =
+        |first: Place, second: Place| first.segment == second.segment && second.offset <= first.end() + BLOCK_BYTES;
+    doomed.range(..place).next_back().is_some_and(|(&before, _)| follow(before, place))
+        || doomed.range(place..).nth(1).is_some_and(|(&behind, _)| follow(place, behind))
+}
+
+/// None where the filesystem makes no holes.
+fn footer_for_holes(file: &dyn File, key: &SegmentKey) -> io::Result<Option<Footer>> {
+    let length = file.len()?;
+    if Holes::of(file, length)? == Holes::Nothing {
+        return Ok(None);
+    }
+    match read_footer(file, key.ordinal, length)? {
+        Look::Sound(footer) if footer.trailer.key == *key => Ok(Some(footer)),
+        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "it is not what was written")),
+    }
+}
+
+fn listed_around(file: &dyn File, footer: &Footer, place: Place, doomed: &Doomed) -> io::Result<Option<Stretch>> {
+    let listed = &footer.entries[..];
+    let place_of = |entry: &Entry| Place { offset: entry.offset, length: entry.length, ..place };
+    let Ok(at) = listed.binary_search_by_key(&place, place_of) else { return Ok(None) };
+    let mut roll = RollCall::new(file);
+    let mut goes = |entry: &Entry| -> io::Result<bool> {
+        let named = doomed.get(&place_of(entry)).is_some_and(|name| entry.name == Some(*name));
+        Ok(named
+            && !is_small(entry.length)
+            && roll.presence(&footer.trailer.key, entry, Holes::Tell)? == Presence::There)
+    };
+    if !goes(&listed[at])? {
+        return Ok(None);
+    }
+    let fits = |first: usize, last: usize| listed[last].end() - listed[first].offset <= STRETCH_BYTES_MAX;
+    let (mut first, mut last) = (at, at);
+    while first > 0 && fits(first - 1, last) && goes(&listed[first - 1])? {
+        first -= 1;
+    }
+    while last + 1 < listed.len() && fits(first, last + 1) && goes(&listed[last + 1])? {
+        last += 1;
+    }
+    let begins_a_group = |n: &usize| listed.get(*n).is_none_or(|entry| entry.offset > listed[n - 1].end());
+    // Where it ends inside a group, that group keeps its header: only one side of it goes now.
+    match (first + 1..=last + 1).rfind(begins_a_group) {
+        Some(group) if at < group => last = group - 1,
+        Some(group) => first = group,
+        None => {}
+    }
+    Ok((first < last).then(|| Stretch { places: listed[first..=last].iter().map(place_of).collect() }))
 }

@@ -12,7 +12,7 @@ pub struct Usage {
     pub live_records: u64,
     /// What these take, padding included; of a block that small records share, each its own part.
     pub live_bytes: u64,
-    /// What punched records gave back: whole blocks.
+    /// What punched records gave back: whole blocks, and the headers inside stretches.
     pub punched_bytes: u64,
     /// What damaged records take; given back with their segment.
     pub damaged_bytes: u64,

@@ -41,7 +41,7 @@ use crate::record::Append;
 use crate::seal::seal;
 use crate::sealed::{is_empty, read_footer};
 use crate::segments::{Counts, Segment, Segments};
-use crate::stretch::Stretch;
+use crate::stretch::{Doomed, Stretch, Stretches};
 
 /// The most records in one group: bounds the header that recovery reads.
 pub const GROUP_RECORDS_MAX: usize = 1024;
@@ -141,6 +141,7 @@ pub(crate) struct Writer {
     durable: DurableEnd,
     /// Segments with punches since the last [`Self::sync`].
     punched: BTreeSet<u32>,
+    stretches: Stretches,
     poisoned: Option<Arc<str>>,
 }
 
@@ -163,6 +164,7 @@ impl Writer {
             next_sequence,
             durable,
             punched: BTreeSet::new(),
+            stretches: Stretches::default(),
             poisoned: None,
         }
     }
@@ -264,16 +266,28 @@ impl Writer {
         Ok(true)
     }
 
+    /// See [`crate::Journal::stretch_around`].
+    pub fn stretch_around(&mut self, place: Place, doomed: &Doomed) -> Option<Stretch> {
+        self.stretches.around(&self.segments, place, doomed)
+    }
+
     /// See [`crate::Journal::punch_stretch`].
     pub fn punch_stretch(&mut self, stretch: &Stretch) -> Result<(), JournalError> {
         self.check_sound()?;
-        let (segment, file) = self.segments.file(stretch.places()[0])?;
+        let (segment, file) = match self.segments.file(stretch.places()[0]) {
+            Err(JournalError::Gone(_)) => return Ok(()),
+            found => found?,
+        };
         let (ordinal, blocks) = (segment.key.ordinal, stretch.blocks());
         let length = blocks.end - blocks.start;
         self.punched.insert(ordinal);
         let punched = file.punch(blocks.start, length);
         punched.map_err(|source| JournalError::io("punch", &self.segments.path(ordinal), source))?;
-        self.count_out(&segment, &file, stretch.places(), length)
+        // They are gone whatever comes now: an error would have the owner list them again.
+        if let Err(error) = self.count_out(&segment, &file, stretch.places(), length) {
+            tracing::warn!(%error, "a segment without records is left to the next start");
+        }
+        Ok(())
     }
 
     /// Takes records that were punched out of their segment's figures, and removes it if they were its last.
@@ -331,6 +345,7 @@ impl Writer {
             // While removing fails, the segment is still there and served.
             self.segments.files.remove(&path).map_err(|source| JournalError::io("remove", &path, source))?;
             self.segments.take(ordinal);
+            self.stretches.forget(ordinal);
             removed += 1;
         }
         if removed > 0 {

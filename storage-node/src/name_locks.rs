@@ -4,7 +4,7 @@
 //! The lock is handed over inside a message. When the one who waited has gone away meanwhile, dropping the message
 //! drops the guard in it, which hands it on: nothing is ever locked by nobody.
 
-use std::collections::HashMap;
+use std::collections::hash_map::{Entry, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_core::ChunkName;
@@ -24,16 +24,24 @@ pub(crate) struct NameGuard {
 }
 
 impl NameLocks {
+    /// The name, if nobody holds it. For whoever holds others, and so may not wait (invariant 14).
+    pub(crate) fn try_lock(&self, name: ChunkName) -> Option<NameGuard> {
+        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Entry::Vacant(free) = held.entry(name) else { return None };
+        free.insert(Waiters::new());
+        Some(NameGuard { locks: self.clone(), name })
+    }
+
     /// Waits for whoever holds the name. First come, first served.
     pub(crate) async fn lock(&self, name: ChunkName) -> NameGuard {
         let turn = {
             let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             match held.entry(name) {
-                std::collections::hash_map::Entry::Vacant(free) => {
+                Entry::Vacant(free) => {
                     free.insert(Waiters::new());
                     None
                 }
-                std::collections::hash_map::Entry::Occupied(mut taken) => {
+                Entry::Occupied(mut taken) => {
                     let (send, turn) = oneshot::channel();
                     taken.get_mut().push_back(send);
                     Some(turn)

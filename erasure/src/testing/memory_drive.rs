@@ -257,6 +257,19 @@ impl ChunkStore for MemoryDrive {
         })
     }
 
+    /// Nothing lies anywhere here. While it is well it takes the second along, so that callers meet some that went and some that did not.
+    fn delete_around(
+        &self,
+        name: ChunkName,
+        doomed: Vec<ChunkName>,
+    ) -> BoxFuture<'_, Result<Vec<ChunkName>, ChunkError>> {
+        Box::pin(async move {
+            self.delete(name).await?;
+            let is_well = self.state().fault.is_none();
+            Ok(doomed.get(1).copied().filter(|other| is_well && self.lose(*other)).into_iter().collect())
+        })
+    }
+
     fn list(&self, after: Option<ChunkName>, limit: usize) -> BoxFuture<'_, Result<Vec<ChunkStat>, ChunkError>> {
         Box::pin(async move { self.list_now(after, limit) })
     }

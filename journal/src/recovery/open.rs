@@ -374,8 +374,8 @@ fn look_at_sealed(roll: &mut RollCall<'_>, key: &SegmentKey, entry: &mut Entry, 
 /// Live, punched and damaged bytes of a segment with these records.
 fn counts(entries: &[Entry], file: &dyn File, holes: Holes) -> Counts {
     let mut counts = Counts::default();
-    let mut hole_end = None;
-    for sharing in entries.chunk_by(|a, b| block_of(a.offset) == block_of(b.offset)) {
+    let mut by_block = entries.chunk_by(|a, b| block_of(a.offset) == block_of(b.offset)).peekable();
+    while let Some(sharing) = by_block.next() {
         for entry in sharing {
             match entry.kind {
                 EntryKind::Record => {
@@ -386,23 +386,21 @@ fn counts(entries: &[Entry], file: &dyn File, holes: Holes) -> Counts {
                 EntryKind::Gone => {}
             }
         }
-        let blocks = block_of(sharing[0].offset)..sharing[0].end();
-        let between = hole_end.take().map(|end| end..blocks.start);
-        if sharing.iter().all(|entry| entry.kind == EntryKind::Gone) && was_given_back(file, &blocks, holes) {
-            // A stretch takes the headers between its records along.
-            let headers = between.filter(|between| !between.is_empty() && was_given_back(file, between, holes));
-            counts.punched_bytes += blocks.end - headers.map_or(blocks.start, |headers| headers.start);
-            hole_end = Some(blocks.end);
+        if holes == Holes::Tell && sharing.iter().all(|entry| entry.kind == EntryKind::Gone) {
+            let blocks = block_of(sharing[0].offset)..sharing[0].end();
+            let next = by_block.peek().map_or(blocks.end, |next| block_of(next[0].offset));
+            counts.punched_bytes += given_back(file, &blocks, next);
         }
     }
     counts
 }
 
-/// Whether blocks in which nothing is left are a hole: what a torn write or an overwritten record left there takes room.
-fn was_given_back(file: &dyn File, blocks: &Range<u64>, holes: Holes) -> bool {
+/// How long the hole is of blocks in which nothing is left. A stretch has taken what follows along, up to the `next` record at most.
+fn given_back(file: &dyn File, blocks: &Range<u64>, next: u64) -> u64 {
     // A filesystem that punches and cannot tell is believed to have done it.
-    let is_hole = || file.next_data(blocks.start).map_or(true, |data| data.is_none_or(|data| data >= blocks.end));
-    holes == Holes::Tell && is_hole()
+    let end = file.next_data(blocks.start).map_or(blocks.end, |data| data.map_or(next, |data| data.min(next)));
+    // What a torn write or an overwritten record left there takes room.
+    if end < blocks.end { 0 } else { end - blocks.start }
 }
 
 /// The footer, if it is sound and this owner's. [`JournalError::Io`] where the device fails to read it.

@@ -1,6 +1,7 @@
 //! Neighbours that go with one hole, and all that must not go with them.
 
 use super::*;
+use crate::files::faulty::Operation;
 use crate::{BLOCK_BYTES, Doomed};
 
 const LONG: usize = 10_000;
@@ -24,7 +25,7 @@ fn all(places: &[Place]) -> Doomed {
     places.iter().copied().zip((0..).map(name)).collect()
 }
 
-fn around(journal: &Journal, place: Place, doomed: &Doomed) -> Vec<Place> {
+fn around(journal: &mut Journal, place: Place, doomed: &Doomed) -> Vec<Place> {
     journal.stretch_around(place, doomed).map_or(Vec::new(), |stretch| stretch.places().to_vec())
 }
 
@@ -54,29 +55,29 @@ fn a_stretch_ends_at_whatever_is_not_proven_to_be_doomed() {
     // The third takes one block, as a header does; the sixth is small.
     let (mut journal, places) = sealed(&disk(1), &[LONG, LONG, 3000, LONG, LONG, 100, LONG]);
     let mut doomed = all(&places);
-    assert_eq!(around(&journal, places[1], &doomed), places[..5]);
-    assert_eq!(around(&journal, places[5], &doomed), []);
+    assert_eq!(around(&mut journal, places[1], &doomed), places[..5]);
+    assert_eq!(around(&mut journal, places[5], &doomed), []);
     doomed.insert(places[2], name(77));
-    assert_eq!(around(&journal, places[1], &doomed), places[..2], "another name");
-    assert_eq!(around(&journal, places[2], &doomed), []);
+    assert_eq!(around(&mut journal, places[1], &doomed), places[..2], "another name");
+    assert_eq!(around(&mut journal, places[2], &doomed), []);
     doomed.remove(&places[2]);
     doomed.insert(Place { length: places[2].length + 1, ..places[2] }, name(2));
-    assert_eq!(around(&journal, places[3], &doomed), places[3..5], "another length");
+    assert_eq!(around(&mut journal, places[3], &doomed), places[3..5], "another length");
     assert!(journal.punch(places[2], &name(2)).unwrap());
-    assert_eq!(around(&journal, places[1], &all(&places)), places[..2], "gone, and counted as gone");
+    assert_eq!(around(&mut journal, places[1], &all(&places)), places[..2], "gone, and counted as gone");
 }
 
 #[test]
 fn there_is_none_without_a_sound_footer_and_without_holes() {
-    let (journal, places) = active(&disk(1), &[LONG; 3]);
-    assert_eq!(around(&journal, places[1], &all(&places)), []);
-    let (journal, places) =
+    let (mut journal, places) = active(&disk(1), &[LONG; 3]);
+    assert_eq!(around(&mut journal, places[1], &all(&places)), []);
+    let (mut journal, places) =
         sealed(&FaultyFiles::new(1, FaultPlan { punches: false, ..FaultPlan::default() }), &[LONG; 3]);
-    assert_eq!(around(&journal, places[1], &all(&places)), []);
+    assert_eq!(around(&mut journal, places[1], &all(&places)), []);
     let files = disk(1);
-    let (journal, places) = sealed(&files, &[LONG; 3]);
+    let (mut journal, places) = sealed(&files, &[LONG; 3]);
     files.flip_bit(&segment_path(places[0].segment), places[2].end(), 0).unwrap();
-    assert_eq!(around(&journal, places[1], &all(&places)), []);
+    assert_eq!(around(&mut journal, places[1], &all(&places)), []);
 }
 
 #[test]
@@ -91,19 +92,35 @@ fn holes_are_bounded_and_the_last_one_takes_the_segment() {
 }
 
 #[test]
-fn a_record_whose_groups_header_went_is_found_when_the_footer_rots() {
+fn a_footer_is_read_once_whatever_comes_of_it() {
     let files = disk(1);
-    let (mut journal, mut places) = active(&files, &[LONG]);
-    places.extend(journal.append_group(vec![append(1, LONG), append(2, LONG), append(3, 10), append(4, 10)]).unwrap());
+    let (mut journal, places) = sealed(&files, &[LONG; 3]);
+    assert_eq!(around(&mut journal, places[1], &all(&places)), places);
+    files.fail_next(Operation::Read, ".segment");
+    assert_eq!(around(&mut journal, places[1], &all(&places)), places);
+
+    let files = disk(1);
+    let (mut journal, places) = sealed(&files, &[LONG; 3]);
+    files.fail_next(Operation::Read, ".segment");
+    (0..2).for_each(|_| assert_eq!(around(&mut journal, places[1], &all(&places)), []));
+    assert!(journal.punch(places[1], &name(1)).unwrap());
+}
+
+#[test]
+fn a_group_in_which_something_lives_keeps_its_header_for_the_day_when_the_footer_rots() {
+    let files = disk(1);
+    let (mut journal, mut places) = active(&files, &[LONG; 3]);
+    places.extend(journal.append_group((3..6).map(|n| append(n, LONG)).collect()).unwrap());
     drop(journal);
     let (mut journal, ..) = open(&files);
-    let stretch = journal.stretch_around(places[0], &all(&places[..2])).unwrap();
-    journal.punch_stretch(stretch).unwrap();
+    let stretches = [2, 3].map(|n| journal.stretch_around(places[n], &all(&places[..5])).unwrap());
+    assert_eq!([stretches[0].places(), stretches[1].places()], [&places[..3], &places[3..5]]);
+    stretches.into_iter().for_each(|stretch| journal.punch_stretch(stretch).unwrap());
+    let usage = journal.usage();
     journal.close().unwrap();
-    files.flip_bit(&segment_path(places[0].segment), places[4].end(), 0).unwrap();
+    files.flip_bit(&segment_path(places[0].segment), places[5].end(), 0).unwrap();
     let (journal, recovery, _) = open(&files);
-    assert_eq!((recovery.segments_scanned, recovery.records), (1, 3));
-    [(2, LONG), (3, 10), (4, 10)]
-        .into_iter()
-        .for_each(|(n, length)| check_record(&journal, places[n], n as u64, length));
+    assert_eq!((recovery.segments_scanned, recovery.records), (1, 1));
+    assert_eq!(journal.usage(), usage);
+    check_record(&journal, places[5], 5, LONG);
 }

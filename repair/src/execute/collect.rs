@@ -1,7 +1,6 @@
 //! Collecting: the drives delete what due garbage rows name, then the rows go. In this order: a crash between the two
 //! deletes again what is gone already, which is no error.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -86,13 +85,12 @@ async fn delete(
     }
     let mut gone = Vec::with_capacity(keys.len());
     let began = Instant::now();
-    // Names count up, so those that follow each other are likely to be neighbours on the drive. The next one stands last.
+    // What died one after the other was often written so, and lies side by side.
     let mut left = keys.to_vec();
-    left.sort_by_key(|key| Reverse(key.chunk));
     while began.elapsed() < patience
-        && let Some(key) = left.pop()
+        && let Some((&key, later)) = left.split_first()
     {
-        let doomed = left.iter().rev().take(DOOMED_MAX).map(|key| key.chunk).collect();
+        let doomed = later.iter().take(DOOMED_MAX).map(|key| key.chunk).collect();
         let deleted = match drives.get(drive) {
             Ok(store) => match tokio::time::timeout(patience, store.delete_around(key.chunk, doomed)).await {
                 Ok(deleted) => deleted,
@@ -102,7 +100,7 @@ async fn delete(
             Err(error) => Err(error),
         };
         match deleted {
-            Ok(others) => gone.extend(left.extract_if(.., |key| others.contains(&key.chunk)).chain([key])),
+            Ok(others) => gone.extend(left.extract_if(.., |it| *it == key || others.contains(&it.chunk))),
             Err(error) => {
                 tracing::warn!(%drive, chunk = %key.chunk, %error, "garbage stays until the drive deletes it");
                 break;

@@ -65,9 +65,10 @@ impl Core {
         }
     }
 
-    /// A chunk and those of the doomed that lie beside it. None where there are none, or one was deleted meanwhile.
+    /// A chunk and those of the doomed that lie beside it. None where there are none, or somebody else is at one of them.
     async fn neighbours(&self, name: ChunkName, doomed: Vec<ChunkName>) -> Result<Option<Neighbours>, ChunkError> {
-        let Some(place) = self.lookup(&name)? else { return Ok(None) };
+        let place = self.lookup(&name)?.filter(|place| self.journal.reader().may_join_a_stretch(*place));
+        let Some(place) = place else { return Ok(None) };
         let mut names = BTreeMap::new();
         for other in doomed {
             names.extend(self.lookup(&other)?.map(|place| (place, other)));
@@ -78,11 +79,10 @@ impl Core {
         let Some(stretch) = stretch else { return Ok(None) };
         let places: BTreeMap<ChunkName, Place> = stretch.places().iter().map(|place| (names[place], *place)).collect();
         let mut held = Vec::with_capacity(places.len());
-        // In the order of names, so that no two callers wait for each other.
         for (name, place) in &places {
-            held.push(self.names.lock(*name).await);
-            if self.lookup(name)? != Some(*place) {
-                return Ok(None);
+            match self.names.try_lock(*name) {
+                Some(guard) if self.lookup(name)? == Some(*place) => held.push(guard),
+                _ => return Ok(None),
             }
         }
         Ok(Some(Neighbours { stretch, places, _held: held }))
@@ -112,14 +112,14 @@ impl Core {
         Ok(())
     }
 
-    /// It is still there: it is found again, and deleted again. Nobody else could enter the name meanwhile.
+    /// It may still be there: it is found again, and deleted again. Nobody else could enter the name meanwhile.
     fn recall(&self, name: &ChunkName, place: Place) -> Result<(), ChunkError> {
         self.index.insert(name, place).map_err(|error| self.index_error(&error))?;
         self.enter(place);
         Ok(())
     }
 
-    /// A punch that failed leaves the record as it was and the writer sound, unless the journal says otherwise: a fault
+    /// A punch that failed leaves the writer sound, unless the journal says otherwise: a fault
     /// to be counted, no reason to refuse writes.
     fn punch_error(&self, name: ChunkName, error: &JournalError) -> ChunkError {
         if let (JournalError::Io { .. }, None) = (error, self.journal.poisoned()) {
