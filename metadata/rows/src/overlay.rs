@@ -6,6 +6,7 @@
 
 pub mod cursor;
 pub mod memory;
+mod near_key;
 pub mod sled;
 
 mod versioned_key;

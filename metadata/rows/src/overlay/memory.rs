@@ -4,13 +4,13 @@
 //! operation changes gets a list. Values are copied in: one may be a slice of a whole log entry, which must not stay in
 //! memory with it.
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
 
+use super::near_key::NearKey;
 use super::{Overlay, OverlayError, Overlays, Row, Version};
 
 /// A version of a row whose key is known.
@@ -54,7 +54,7 @@ impl Versions {
 /// An overlay in memory. Its order, and so everything that is read from it, is the same on every run.
 #[derive(Debug, Default)]
 pub struct MemoryOverlay {
-    rows: RwLock<BTreeMap<Box<[u8]>, Versions>>,
+    rows: RwLock<BTreeMap<NearKey, Versions>>,
 }
 
 impl Overlay for MemoryOverlay {
@@ -62,9 +62,9 @@ impl Overlay for MemoryOverlay {
         let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
         for (key, value) in effects {
             let version = (index, value.as_deref().map(Bytes::copy_from_slice));
-            match rows.get_mut(&key[..]) {
-                Some(versions) => versions.push(version),
-                None => drop(rows.insert(Box::from(&key[..]), Versions::One(version))),
+            match rows.entry(NearKey::of(key)) {
+                Entry::Occupied(versions) => versions.into_mut().push(version),
+                Entry::Vacant(place) => _ = place.insert(Versions::One(version)),
             }
         }
         Ok(())
@@ -72,7 +72,7 @@ impl Overlay for MemoryOverlay {
 
     fn get(&self, key: &[u8], at: LogIndex) -> Result<Option<Option<Bytes>>, OverlayError> {
         let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
-        Ok(rows.get(key).and_then(|versions| versions.at(at)).cloned())
+        Ok(rows.get(&NearKey::of(key)).and_then(|versions| versions.at(at)).cloned())
     }
 
     fn page(
@@ -85,9 +85,9 @@ impl Overlay for MemoryOverlay {
     ) -> Result<(), OverlayError> {
         let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
         // Most pages are of a few rows: to look for the end of the range would cost as much as all of them.
-        let onward = rows.range::<[u8], _>((Bound::Included(from), Bound::Unbounded));
-        let range = onward.take_while(|(key, _)| to.is_none_or(|to| key[..] < *to));
-        let newest = range.filter_map(|(key, versions)| Some((Bytes::copy_from_slice(key), versions.at(at)?.clone())));
+        let (onward, to) = (rows.range(NearKey::of(from)..), to.map(NearKey::of));
+        let range = onward.take_while(|(key, _)| to.as_ref().is_none_or(|to| *key < to));
+        let newest = range.filter_map(|(key, versions)| Some((key.to_bytes(), versions.at(at)?.clone())));
         out.extend(newest.take(limit));
         Ok(())
     }
@@ -99,14 +99,14 @@ impl Overlay for MemoryOverlay {
         out: &mut Vec<Version>,
     ) -> Result<(), OverlayError> {
         let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
-        let from = after.map_or(Bound::Unbounded, |(key, _)| Bound::Included(key));
-        let all = rows.range::<[u8], _>((from, Bound::Unbounded)).flat_map(|(key, versions)| {
+        let from = NearKey::of(after.map_or(&[], |(key, _)| key));
+        let all = rows.range(&from..).flat_map(|(key, versions)| {
             let versions = versions.all().iter().rev();
-            versions.map(move |(index, value)| (&key[..], *index, value))
+            versions.map(move |(index, value)| (key, *index, value))
         });
-        let behind = all.skip_while(|(key, index, _)| after.is_some_and(|(k, i)| *key == k && *index >= i));
+        let behind = all.skip_while(|(key, index, _)| after.is_some_and(|(_, last)| **key == from && *index >= last));
         out.extend(behind.take(limit).map(|(key, index, value)| Version {
-            key: Bytes::copy_from_slice(key),
+            key: key.to_bytes(),
             index,
             value: value.clone(),
         }));
