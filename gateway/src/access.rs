@@ -23,6 +23,7 @@ use crate::fault::Fault;
 use crate::guard::{self, BodyKind, OperationShape};
 use crate::names;
 use crate::query_string;
+use crate::sent::{self, text};
 
 /// Whose signature was verified, where that was not s3s: the access key. Behind the access check every request has an
 /// [`Identity`] among its extensions, whoever verified it.
@@ -110,10 +111,6 @@ fn denied() -> S3Error {
     s3_error!(AccessDenied)
 }
 
-fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
-    headers.get(name).map(|value| value.to_str().unwrap_or_default())
-}
-
 /// What a request demands beside its operation's own demand, by what its headers ask for.
 fn further_demands(demand: &Demand, headers: &HeaderMap) -> Vec<Demand> {
     let mut further = Vec::new();
@@ -122,17 +119,17 @@ fn further_demands(demand: &Demand, headers: &HeaderMap) -> Vec<Demand> {
     if writes && lists::is_in_headers(headers) {
         further.push(Demand { need: demand.need, ..demands::PUT_OBJECT_ACL });
     }
-    if writes && headers.contains_key("x-amz-tagging") {
+    if writes && sent::has(headers, "x-amz-tagging") {
         further.push(Demand { need: demand.need, ..demands::PUT_OBJECT_TAGS });
     }
-    if writes && headers.contains_key("x-amz-object-lock-mode") {
+    if writes && sent::has(headers, "x-amz-object-lock-mode") {
         further.push(demands::PUT_RETENTION);
     }
-    if writes && headers.contains_key("x-amz-object-lock-legal-hold") {
+    if writes && sent::has(headers, "x-amz-object-lock-legal-hold") {
         further.push(demands::PUT_HOLD);
     }
     // Whoever hears whether a condition held knows something of what is there.
-    let conditional = IF_MATCH.iter().any(|name| headers.contains_key(*name));
+    let conditional = IF_MATCH.iter().any(|name| sent::has(headers, name));
     if conditional && (writes || *demand == demands::DELETE) {
         further.push(demands::GET);
     }
@@ -197,7 +194,7 @@ impl Access {
     async fn authorise(&self, path: &S3Path, facts: &Facts<'_>) -> Result<Option<Judged>, Fault> {
         let (identity, headers) = (facts.identity, facts.headers);
         let owners = ["x-amz-expected-bucket-owner", "x-amz-source-expected-bucket-owner"];
-        if identity.is_root() && owners.iter().all(|name| !headers.contains_key(*name)) {
+        if identity.is_root() && owners.iter().all(|name| !sent::has(headers, name)) {
             return Ok(None);
         }
         let demand = demands::of(facts.operation).ok_or_else(denied)?;

@@ -80,6 +80,10 @@ impl Core {
         identity: &Identity,
         headers: &HeaderMap,
     ) -> Result<Option<Acl>, Fault> {
+        let said = lists::of_headers(headers)?;
+        if said.is_none() && identity.is_root() {
+            return Ok(None);
+        }
         let stale = self.stripes.client.read_stale();
         let row = BucketRow::get(&stale, &bucket)?.ok_or(Fault::NoSuchBucket)?;
         let bucket_owner = owner_of(&row, &self.owner);
@@ -87,7 +91,6 @@ impl Core {
             Identity::User { id, root: false, .. } => id.clone(),
             Identity::User { root: true, .. } | Identity::Anonymous => bucket_owner.clone(),
         };
-        let said = lists::of_headers(headers)?;
         if said.is_none() && writer == bucket_owner {
             return Ok(None);
         }

@@ -79,9 +79,9 @@ pub fn finish(mut answer: HttpResponse, asked: Asked<'_>) -> HttpResponse {
     let headers = answer.headers_mut();
     headers.remove(TRANSFER_ENCODING);
     headers.insert(SERVER, HeaderValue::from_static("Cairn"));
-    for (name, value) in [(REQUEST_ID, asked.id.to_string()), (EXTENDED_ID, asked.id.extended())] {
-        headers.insert(name, HeaderValue::try_from(value).expect("hexadecimal digits are a header's value"));
-    }
+    let [id, extended] = asked.id.headers();
+    headers.insert(REQUEST_ID, id);
+    headers.insert(EXTENDED_ID, extended);
     answer
 }
 

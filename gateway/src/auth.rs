@@ -7,7 +7,7 @@
 //! A node that is cut off applies nothing. So rows are believed for [`BELIEVED_FOR`] after the log was asked, and then it is asked again:
 //! where it does not answer, no key is good any more.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ pub struct AccessKeys {
     client: Client,
     sealer: SecretSealer,
     clock: Arc<dyn Clock>,
-    known: Mutex<HashMap<String, Known>>,
+    known: Mutex<BTreeMap<String, Known>>,
     /// When the log was asked last that has answered: the rows here are at least as new as that.
     asked: Mutex<Option<Elapsed>>,
 }
@@ -61,7 +61,7 @@ impl AccessKeys {
         Self { client, sealer, clock, known: Mutex::default(), asked: Mutex::default() }
     }
 
-    fn known(&self) -> MutexGuard<'_, HashMap<String, Known>> {
+    fn known(&self) -> MutexGuard<'_, BTreeMap<String, Known>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -34,10 +34,10 @@ pub mod website;
 
 use cairn_core::{BucketId, BucketName};
 use cairn_machine::operation::Operation;
-use cairn_machine::rows::bucket::BucketRow;
+use cairn_machine::rows::bucket::{BucketNameRow, BucketRow};
 use cairn_machine::rows::config::{BucketConfig, Ownership};
 use cairn_machine::rows::lock::BucketLock;
-use cairn_machine::{Outcome, Refusal, RowError};
+use cairn_machine::{Outcome, Refusal, Row as _, RowError};
 use cairn_metadata::{View, query};
 use http::HeaderMap;
 use s3s::dto::{
@@ -68,7 +68,7 @@ impl Core {
     /// one that was removed meanwhile is refused when the write is applied.
     pub async fn bucket(&self, name: &str) -> Result<BucketId, Fault> {
         let name = names::bucket(name).map_err(|_| Fault::NoSuchBucket)?;
-        if let Some((id, _)) = query::bucket_by_name(&self.stripes.client.read_stale(), &name)? {
+        if let Some(BucketNameRow { id }) = BucketNameRow::get(&self.stripes.client.read_stale(), &name)? {
             return Ok(id);
         }
         self.bucket_row(&name).await.map(|(id, _)| id)

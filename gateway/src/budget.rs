@@ -5,7 +5,7 @@
 //! itself, and only then asks for the next one. Reading and writing have a budget each, so that neither starves the
 //! other; and no access key has more than its share of one, so that somebody's thousand uploads leave room for everybody else.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub struct MemoryBudget {
 
 /// What each access key may still take of its share. Of those who hold and want nothing nothing is kept.
 #[derive(Debug, Default)]
-struct Shares(Mutex<HashMap<Arc<str>, Weak<Semaphore>>>);
+struct Shares(Mutex<BTreeMap<Arc<str>, Weak<Semaphore>>>);
 
 /// Bytes that were reserved. They go back when it is dropped.
 #[derive(Debug)]

@@ -2,26 +2,25 @@
 //!
 //! s3s checks `x-amz-content-sha256`; everything else that a client may promise is checked here: `Content-MD5`,
 //! `x-amz-checksum-*` as a header, and the same as a trailer behind the body. [`combine`] makes one checksum of those of
-//! many parts, [`md5`] the ETag.
+//! many parts, [`md5`] the ETag, [`streamed`] both digests of a long body.
 
 pub mod combine;
 pub mod md5;
+pub mod streamed;
 
 use ::md5::Md5;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bytes::Bytes;
 use cairn_machine::rows::object::{Checksum, ChecksumKind};
 use http::HeaderMap;
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use sha1::Sha1;
 use sha2::{Digest as _, Sha256, Sha512};
-use tokio_util::sync::CancellationToken;
 use xxhash_rust::xxh3::Xxh3;
 use xxhash_rust::xxh64::Xxh64;
 
 use self::md5::RunningMd5;
-use self::md5::together::Member;
+use crate::sent;
 
 /// The kinds that are built, with their names in headers.
 const KINDS: [(ChecksumKind, &str, usize); 10] = [
@@ -138,20 +137,6 @@ impl BodyHasher {
         self.running.update(bytes);
     }
 
-    /// The next bytes, their MD5 in step with that of other streams, soon after it is `needed` at the latest.
-    pub async fn update_together(self, bytes: Bytes, member: &Member, needed: CancellationToken) -> Self {
-        let Self { md5, kind, mut running } = self;
-        let checksum = {
-            let bytes = bytes.clone();
-            member.pool().run(bytes.len(), move || {
-                running.update(&bytes);
-                running
-            })
-        };
-        let (md5, running) = tokio::join!(member.update(md5, bytes, needed), checksum);
-        Self { md5, kind, running }
-    }
-
     /// The end.
     pub fn finish(self) -> Digests {
         Digests { md5: self.md5.finish(), checksum: (self.kind, self.running.finish()) }
@@ -197,7 +182,7 @@ pub struct Promises {
 impl Promises {
     /// Reads them from the headers of a request. What contradicts itself or is not built is refused.
     pub fn from_headers(headers: &HeaderMap) -> S3Result<Self> {
-        let md5 = headers.get("content-md5").map(|value| decode_md5(value.as_bytes())).transpose()?;
+        let md5 = sent::value(headers, "content-md5").map(|value| decode_md5(value.as_bytes())).transpose()?;
         let mut checksum = None;
         for (name, value) in headers {
             let Some(suffix) = name.as_str().strip_prefix("x-amz-checksum-") else { continue };
@@ -228,7 +213,7 @@ impl Promises {
 
     /// Reads only what is said in `Content-MD5`: where the checksums in the headers are of something else than the body.
     pub fn md5_only(headers: &HeaderMap) -> S3Result<Self> {
-        let md5 = headers.get("content-md5").map(|value| decode_md5(value.as_bytes())).transpose()?;
+        let md5 = sent::value(headers, "content-md5").map(|value| decode_md5(value.as_bytes())).transpose()?;
         Ok(Self { md5, checksum: None })
     }
 
@@ -236,7 +221,7 @@ impl Promises {
     /// `x-amz-checksum-algorithm` names is computed where it is not.
     fn take_announced(&mut self, headers: &HeaderMap) -> S3Result<()> {
         for header in ["x-amz-sdk-checksum-algorithm", "x-amz-checksum-algorithm"] {
-            let Some(announced) = headers.get(header).filter(|value| !value.is_empty()) else { continue };
+            let Some(announced) = sent::value(headers, header).filter(|value| !value.is_empty()) else { continue };
             let kind = announced.to_str().ok().and_then(kind_named).map(|(kind, _)| kind);
             let kind = kind.ok_or_else(unsupported)?;
             match self.checksum.as_ref().map(PromisedChecksum::kind) {

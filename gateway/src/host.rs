@@ -37,12 +37,13 @@ impl Hosts {
 
     /// The bucket that a host names.
     pub fn bucket(&self, host: &str) -> Option<String> {
-        let name = without_port(host).trim_end_matches('.').to_ascii_lowercase();
-        if self.domains.contains(&name) {
-            return None;
-        }
-        let bucket = self.domains.iter().find_map(|domain| name.strip_suffix(domain.as_str())?.strip_suffix('.'))?;
-        (!bucket.is_empty()).then(|| bucket.to_owned())
+        let name = without_port(host).trim_end_matches('.');
+        let bucket = self.domains.iter().find_map(|domain| {
+            let (before, end) = name.split_at_checked(name.len().checked_sub(domain.len())?)?;
+            let bucket = if before.is_empty() { before } else { before.strip_suffix('.')? };
+            end.eq_ignore_ascii_case(domain).then_some(bucket)
+        })?;
+        (!bucket.is_empty()).then(|| bucket.to_ascii_lowercase())
     }
 }
 

@@ -13,7 +13,7 @@
 //! wrong is a [`fault::Fault`], and becomes an S3 code in one place.
 //!
 //! - [`gateway`]: all of it put together, and what can be configured
-//! - [`server`], [`tls`], [`patience`], [`leaving`], [`service`], [`request_id`], [`answer`], [`cors`]: HTTP
+//! - [`server`], [`tls`], [`patience`], `turns`, [`leaving`], [`service`], `sent`, [`request_id`], [`answer`], [`cors`]: HTTP
 //! - [`entrance`], [`signature_v2`], [`signature_v4`], [`form`], [`mended`], [`query_string`]: what s3s must not see, or not as it was sent
 //! - [`shortcut`]: plain reads and writes, which s3s need not see
 //! - [`host`], [`auth`], [`seal`], [`access`], [`authority`]: which bucket, whose key, may it
@@ -63,6 +63,7 @@ pub mod patience;
 pub mod query_string;
 pub mod request_id;
 pub mod seal;
+mod sent;
 pub mod server;
 pub mod service;
 pub mod shortcut;
@@ -71,6 +72,7 @@ pub mod signature_v4;
 pub mod tags;
 pub mod tls;
 pub mod traffic;
+mod turns;
 pub mod website;
 
 pub use admin::{ADMIN_PREFIX, AdminApi};

@@ -1,10 +1,15 @@
 //! The name of one request, in every answer and in the lines that are logged on the way to it.
 
-use core::fmt::{self, Write as _};
+use core::fmt;
 use core::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_core::{Entropy, NodeId};
+use hex_simd::{AsOut as _, AsciiCase};
+use http::HeaderValue;
+
+/// How long a name is, and that of a node.
+const DIGITS: usize = 16;
 
 tokio::task_local! {
     static ANSWERED: RequestId;
@@ -51,16 +56,22 @@ impl RequestIds {
 impl RequestId {
     /// What `x-amz-id-2` says: the node that answered, then the request.
     pub fn extended(&self) -> String {
-        // With room for two numbers of 16 digits: growing would cost more than writing.
-        let mut text = String::with_capacity(33);
-        write!(text, "{}/{self}", self.node).expect("a string takes every character");
-        text
+        format!("{}/{self}", self.node)
+    }
+
+    /// It and [the longer name](Self::extended), for every answer: without the detours of `fmt`.
+    pub fn headers(&self) -> [HeaderValue; 2] {
+        let mut text = [b'/'; 2 * DIGITS + 1];
+        let write = |number: u64, to: &mut [u8], case| _ = hex_simd::encode(&number.to_be_bytes(), to.as_out(), case);
+        write(self.node.0, &mut text[..DIGITS], AsciiCase::Lower);
+        write(self.number, &mut text[DIGITS + 1..], AsciiCase::Upper);
+        [&text[DIGITS + 1..], &text].map(|text| HeaderValue::from_bytes(text).expect("digits are a header's value"))
     }
 }
 
 impl fmt::Display for RequestId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016X}", self.number)
+        write!(f, "{:0DIGITS$X}", self.number)
     }
 }
 
@@ -72,10 +83,11 @@ mod tests {
 
     #[test]
     fn names_differ() {
-        let ids = RequestIds::new(NodeId(5), &*SeededEntropy::new(1));
+        let ids = RequestIds::new(NodeId(0xA5), &*SeededEntropy::new(1));
         let (a, b) = (ids.next(), ids.next());
         assert_ne!(a, b);
         assert_eq!(a.to_string().len(), 16);
-        assert_eq!(a.extended(), format!("0000000000000005/{a}"));
+        assert_eq!(a.extended(), format!("00000000000000a5/{a}"));
+        assert_eq!(a.headers(), [a.to_string(), a.extended()]);
     }
 }

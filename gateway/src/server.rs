@@ -20,6 +20,7 @@ use crate::access::Peer;
 use crate::patience::Patient;
 use crate::service::Service;
 use crate::tls::Tls;
+use crate::turns::Crowd;
 
 /// The most connections at a time. Who comes beyond waits in the kernel's queue.
 const CONNECTIONS_MAX: usize = 4096;
@@ -83,7 +84,7 @@ async fn accept_all(
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let graceful = GracefulShutdown::new();
     let mut running = JoinSet::new();
-    let builder = builder();
+    let (builder, crowd) = (builder(), Crowd::default());
     loop {
         tokio::select! {
             biased;
@@ -96,7 +97,7 @@ async fn accept_all(
                     let service = Arc::clone(&service);
                     async move { Ok::<_, Infallible>(service.answer(request).await) }
                 });
-                let stream = Patient::new(stream, OPENING_MAX, STALL_MAX);
+                let stream = crowd.join(Patient::new(stream, OPENING_MAX, STALL_MAX));
                 let (builder, watcher, tls) = (builder.clone(), graceful.watcher(), tls.clone());
                 running.spawn(async move {
                     let ended = match tls {

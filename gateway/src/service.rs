@@ -150,7 +150,7 @@ impl Service {
             }
             None if *request.method() == Method::OPTIONS => {
                 watch.belongs_to(traffic::PREFLIGHT);
-                cors::preflight(self, request.uri(), request.headers()).await.unwrap_or_else(answer::of_error)
+                Box::pin(cors::preflight(self, request.uri(), request.headers())).await.unwrap_or_else(answer::of_error)
             }
             None => match self.hosts.website_of(request.headers(), request.uri()) {
                 Some(bucket) => {
@@ -161,7 +161,7 @@ impl Service {
             },
         };
         if let Some(page) = page.filter(|_| remembered.method != Method::OPTIONS) {
-            cors::annotate(self, &page, &mut answered).await;
+            Box::pin(cors::annotate(self, &page, &mut answered)).await;
         }
         let asked = Asked { request: &remembered, hosts: &self.hosts, region: self.here(), id };
         let mut answered = answer::finish(answered, asked);
@@ -236,7 +236,7 @@ impl Service {
                 signature_v4::stamp(&mut head.headers);
                 Ok(call(&self.s3, Request::from_parts(head, body)).await)
             }
-            Ok(Signed::Version2) => match self.verified_2(head, body).await {
+            Ok(Signed::Version2) => match Box::pin(self.verified_2(head, body)).await {
                 Ok(request) => Ok(call(&self.verified, request).await),
                 Err(error) => Err(error),
             },

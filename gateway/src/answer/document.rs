@@ -15,6 +15,7 @@ use crate::bucket::url_encoding;
 use crate::host::Hosts;
 use crate::query_string;
 use crate::request_id::RequestId;
+use crate::sent;
 
 /// What stays of a request when it has gone into s3s. To keep these copies nothing but counts.
 #[derive(Debug, Clone)]
@@ -116,7 +117,7 @@ impl Remembered {
             range: headers.get(header::RANGE).cloned(),
             condition: only_condition(headers),
             wanted: headers.get(header::ACCESS_CONTROL_REQUEST_METHOD).cloned(),
-            copies: headers.contains_key("x-amz-copy-source"),
+            copies: sent::has(headers, "x-amz-copy-source"),
         }
     }
 

@@ -11,6 +11,7 @@ use s3s::dto::{
 use s3s::{S3Result, s3_error};
 
 use super::{Identity, display_name};
+use crate::sent;
 
 const EVERYONE: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 const AUTHENTICATED: &str = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers";
@@ -69,11 +70,14 @@ fn canned(name: &str) -> S3Result<Canned> {
 
 /// Whether a request says anything of a list in its headers.
 pub fn is_in_headers(headers: &HeaderMap) -> bool {
-    headers.contains_key("x-amz-acl") || GRANT_HEADERS.iter().any(|(name, _)| headers.contains_key(*name))
+    sent::has(headers, "x-amz-acl") || GRANT_HEADERS.iter().any(|(name, _)| sent::has(headers, name))
 }
 
 /// What a request's headers say.
 pub fn of_headers(headers: &HeaderMap) -> S3Result<Option<Asked>> {
+    if !is_in_headers(headers) {
+        return Ok(None);
+    }
     let text = |value: &http::HeaderValue| {
         let text = value.to_str().map(str::to_owned);
         text.map_err(|_| s3_error!(InvalidArgument, "An access control list is text."))

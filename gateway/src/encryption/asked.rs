@@ -14,6 +14,7 @@ use subtle::ConstantTimeEq;
 
 use super::keys::{SealingKey, decoded};
 use super::said::Said;
+use crate::sent::{self, text};
 
 /// The header that names the method.
 pub const METHOD: &str = "x-amz-server-side-encryption";
@@ -64,10 +65,6 @@ pub enum Wish {
     Named(Option<String>),
 }
 
-fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
-    headers.get(name).map(|value| value.to_str().unwrap_or_default())
-}
-
 /// What is missing of a customer's key.
 fn must_provide(what: &str) -> S3Error {
     s3_error!(
@@ -112,7 +109,7 @@ impl Wish {
     /// What the request asks for that makes something new; nothing where it leaves that to the bucket.
     pub fn of_headers(headers: &HeaderMap) -> S3Result<Option<Self>> {
         let (method, key) = (text(headers, METHOD), text(headers, KEY_ID));
-        if method.is_some() && OF_CUSTOMER.iter().any(|name| headers.contains_key(*name)) {
+        if method.is_some() && OF_CUSTOMER.iter().any(|name| sent::has(headers, name)) {
             return Err(s3_error!(
                 InvalidArgument,
                 "Server Side Encryption with Customer provided key is incompatible with the encryption method specified"

@@ -159,6 +159,30 @@ const LIST_UPLOADS: &[&str] =
 const DELETE_OBJECTS_BYTES_MAX: u64 = 8 * MIB;
 
 const OPERATIONS: &[OperationShape] = &[
+    // They are searched in this order: first what most requests are.
+    OperationShape { name: "GetObject", query: READ, headers: READ_HEADERS, body: BodyKind::None },
+    OperationShape { name: "HeadObject", query: READ, headers: READ_HEADERS, body: BodyKind::None },
+    OperationShape {
+        name: "PutObject",
+        query: &[],
+        headers: &[
+            "x-amz-acl",
+            "x-amz-checksum-type",
+            "x-amz-decoded-content-length",
+            "x-amz-grant-*",
+            "x-amz-metadata-directive",
+            "x-amz-object-lock-*",
+            "x-amz-request-payer",
+            "x-amz-server-side-encryption",
+            "x-amz-server-side-encryption-aws-kms-key-id",
+            "x-amz-server-side-encryption-bucket-key-enabled",
+            "x-amz-server-side-encryption-customer-*",
+            "x-amz-storage-class",
+            "x-amz-tagging",
+            "x-amz-website-redirect-location",
+        ],
+        body: BodyKind::Object,
+    },
     OperationShape {
         name: "ListBuckets",
         query: &["bucket-region", "continuation-token", "max-buckets", "prefix"],
@@ -278,27 +302,6 @@ const OPERATIONS: &[OperationShape] = &[
         headers: &["x-amz-bypass-governance-retention", "x-amz-request-payer"],
         body: BodyKind::Xml { bytes_max: DELETE_OBJECTS_BYTES_MAX },
     },
-    OperationShape {
-        name: "PutObject",
-        query: &[],
-        headers: &[
-            "x-amz-acl",
-            "x-amz-checksum-type",
-            "x-amz-decoded-content-length",
-            "x-amz-grant-*",
-            "x-amz-metadata-directive",
-            "x-amz-object-lock-*",
-            "x-amz-request-payer",
-            "x-amz-server-side-encryption",
-            "x-amz-server-side-encryption-aws-kms-key-id",
-            "x-amz-server-side-encryption-bucket-key-enabled",
-            "x-amz-server-side-encryption-customer-*",
-            "x-amz-storage-class",
-            "x-amz-tagging",
-            "x-amz-website-redirect-location",
-        ],
-        body: BodyKind::Object,
-    },
     OperationShape { name: "CopyObject", query: &[], headers: COPY_HEADERS, body: BodyKind::None },
     OperationShape {
         name: "GetObjectTagging",
@@ -336,8 +339,6 @@ const OPERATIONS: &[OperationShape] = &[
         headers: &["x-amz-acl", "x-amz-grant-*", "x-amz-request-payer"],
         body: DOCUMENT,
     },
-    OperationShape { name: "GetObject", query: READ, headers: READ_HEADERS, body: BodyKind::None },
-    OperationShape { name: "HeadObject", query: READ, headers: READ_HEADERS, body: BodyKind::None },
     OperationShape {
         name: "GetObjectAttributes",
         query: &["attributes", "versionId"],

@@ -24,8 +24,9 @@ use tokio_util::sync::CancellationToken;
 use super::manifest::PendingManifest;
 use super::purpose::{Destination, Purpose};
 use super::upload::Upload;
-use crate::digest::md5::together::{Member, Together};
-use crate::digest::{BodyHasher, Digests};
+use crate::digest::Digests;
+use crate::digest::md5::together::Member;
+use crate::digest::streamed::StreamHasher;
 use crate::fault::Fault;
 use crate::front::Core;
 use crate::outcome::last_or_first_refusal;
@@ -59,7 +60,8 @@ pub struct Streamed {
 /// Streams a body into stripes. What it returns is durable and not visible.
 pub async fn stream(core: &Core, upload: &mut Upload, to: &Destination) -> Result<(Streamed, Digests), Fault> {
     let (stripes, budget) = (&core.stripes, &core.write_budget);
-    let mut hashing = Hashing::new(upload, &core.hashing);
+    let member = Arc::new(core.hashing.join());
+    let mut hasher = StreamHasher::new(upload.promises(), Arc::clone(&member));
     let mut flushes: VecDeque<JoinHandle<Result<Placed, Fault>>> = VecDeque::new();
     let mut done = Assembly { stripes, profile: to.profile, pending: Vec::new(), manifest: None };
     let mut offset = 0;
@@ -73,7 +75,7 @@ pub async fn stream(core: &Core, upload: &mut Upload, to: &Destination) -> Resul
         // The coded copy of an extent is slices of it, so its memory is its bytes and their parity. An encrypted one is there twice.
         let encrypted = if to.cipher.is_some() { length } else { 0 };
         let memory = Arc::new(budget.reserve(stripes.footprint(to.profile, length)? + encrypted).await?);
-        let data = upload.take(length).await?;
+        let data = upload.take_showing(length, |piece| hasher.show(piece)).await?;
         if data.is_empty() {
             // The body ended exactly here, and did not say so before.
             break;
@@ -82,7 +84,7 @@ pub async fn stream(core: &Core, upload: &mut Upload, to: &Destination) -> Resul
         // While it is being written nobody needs its digest.
         let written = CancellationToken::new();
         let writing = written.clone().drop_guard();
-        hashing.add(data.clone(), Arc::clone(&memory), written).await;
+        hasher = hasher.add(data.clone(), Arc::clone(&memory), written).await;
         let (bucket, key, part, profile) = (to.bucket, to.key.clone(), to.part, to.profile);
         let pending = PendingExtent { id: None, bucket, key, part, offset, data, cipher: to.cipher.clone() };
         let stripes = Arc::clone(stripes);
@@ -97,8 +99,8 @@ pub async fn stream(core: &Core, upload: &mut Upload, to: &Destination) -> Resul
     for flush in flushes {
         done.add(joined(flush).await?).await?;
     }
-    let digests = hashing.hasher().await.finish();
-    Ok((done.finish(offset, hashing.member), digests))
+    let digests = hasher.finish().await;
+    Ok((done.finish(offset, member), digests))
 }
 
 async fn joined<T>(task: JoinHandle<Result<T, Fault>>) -> Result<T, Fault> {
@@ -172,54 +174,5 @@ impl Streamed {
             manifest.keep();
         }
         Ok(outcome)
-    }
-}
-
-/// Hashes extents in their order, beside everything else.
-struct Hashing {
-    member: Arc<Member>,
-    state: HashState,
-}
-
-enum HashState {
-    Idle(Box<BodyHasher>),
-    /// With what hurries it.
-    Running(JoinHandle<BodyHasher>, CancellationToken),
-    /// Only while one becomes the other.
-    Taken,
-}
-
-impl Hashing {
-    fn new(upload: &Upload, together: &Together) -> Self {
-        Self { member: Arc::new(together.join()), state: HashState::Idle(Box::new(BodyHasher::new(upload.promises()))) }
-    }
-
-    async fn hasher(&mut self) -> BodyHasher {
-        match std::mem::replace(&mut self.state, HashState::Taken) {
-            HashState::Idle(hasher) => *hasher,
-            HashState::Running(task, needed) => {
-                needed.cancel();
-                match task.await {
-                    Ok(hasher) => hasher,
-                    Err(error) => match error.try_into_panic() {
-                        Ok(panic) => std::panic::resume_unwind(panic),
-                        // The runtime is shutting down, and whoever waits here goes with it.
-                        Err(_) => std::future::pending().await,
-                    },
-                }
-            }
-            HashState::Taken => unreachable!("a request that was given up while it waited is not asked again"),
-        }
-    }
-
-    /// The next extent, whose memory is held until it is hashed: soon after it is `needed` at the latest.
-    async fn add(&mut self, data: bytes::Bytes, memory: Arc<crate::budget::Reservation>, needed: CancellationToken) {
-        let (hasher, member, hurried) = (self.hasher().await, Arc::clone(&self.member), needed.clone());
-        let hashed = tokio::spawn(async move {
-            let hasher = hasher.update_together(data, &member, hurried).await;
-            drop(memory);
-            hasher
-        });
-        self.state = HashState::Running(hashed, needed);
     }
 }

@@ -50,11 +50,11 @@ pub async fn find(core: &Core, bucket: &str, key: String, version: Option<&str>)
     let row = query::version(&view, bucket, &key, choice)?;
     let row = row.ok_or(if named { Fault::NoSuchVersion } else { Fault::NoSuchKey })?;
     let ObjectRow { version, null, modified, kind, .. } = row;
-    let version_id = names::version_id(version, null);
+    let version_id = || names::version_id(version, null);
     let VersionKind::Object { attributes, content } = kind else {
-        return Err(Fault::DeleteMarker { version_id, named: named.then_some(modified) });
+        return Err(Fault::DeleteMarker { version_id: version_id(), named: named.then_some(modified) });
     };
     // A bucket that never kept versions does not speak of them.
-    let version_id = (keeps_versions || named).then_some(version_id);
+    let version_id = (keeps_versions || named).then(version_id);
     Ok(Found { view, bucket, key, version, version_id, modified, attributes, content })
 }

@@ -53,10 +53,15 @@ impl Said {
     }
 
     /// Says something, if there is anything, in the place of what was said under that name.
+    #[inline]
     pub fn text(&mut self, name: HeaderName, text: Option<&str>) -> S3Result<()> {
-        if let Some(text) = text {
-            self.0.insert(name, HeaderValue::try_from(text).map_err(S3Error::internal_error)?);
-        }
+        text.map_or(Ok(()), |text| self.say(name, text))
+    }
+
+    /// Apart, so that what is not said, which is most, costs no call.
+    #[inline(never)]
+    fn say(&mut self, name: HeaderName, text: &str) -> S3Result<()> {
+        self.0.insert(name, HeaderValue::try_from(text).map_err(S3Error::internal_error)?);
         Ok(())
     }
 

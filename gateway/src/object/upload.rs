@@ -103,12 +103,17 @@ impl Upload {
     /// The next bytes, exactly so many, in one piece; fewer only where the length is known at the end, and this is it. Memory for them is reserved by whoever asks, so they must come at
     /// [`RATE_MIN`] at least: a client that dawdles would keep others from writing.
     pub async fn take(&mut self, wanted: u64) -> Result<Bytes, Fault> {
+        self.take_showing(wanted, |_| ()).await
+    }
+
+    /// The same, and each piece is shown as it arrives, while it is near the core.
+    pub async fn take_showing(&mut self, wanted: u64, show: impl FnMut(&[u8])) -> Result<Bytes, Fault> {
         let patience = PATIENCE + Duration::from_secs(wanted / RATE_MIN);
-        let taken = tokio::time::timeout(patience, self.gather(wanted)).await;
+        let taken = tokio::time::timeout(patience, self.gather(wanted, show)).await;
         taken.unwrap_or(Err(BodyFault::Idle(patience).into()))
     }
 
-    async fn gather(&mut self, wanted: u64) -> Result<Bytes, Fault> {
+    async fn gather(&mut self, wanted: u64, mut show: impl FnMut(&[u8])) -> Result<Bytes, Fault> {
         assert!(wanted > 0 && wanted <= self.left, "nobody asks for more than was declared");
         let length = usize::try_from(wanted).expect("an extent fits in memory");
         let Some(first) = self.next().await? else {
@@ -117,6 +122,7 @@ impl Upload {
         };
         self.left -= wanted;
         if first.len() >= length {
+            show(&first[..length]);
             self.rest = first;
             return Ok(self.rest.split_to(length));
         }
@@ -125,6 +131,7 @@ impl Upload {
         let (mut left, mut part) = (length, first);
         loop {
             let piece = part.split_to(part.len().min(left));
+            show(&piece);
             gathered.push(&piece);
             left -= piece.len();
             self.rest = part;

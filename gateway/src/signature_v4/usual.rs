@@ -10,6 +10,7 @@
 //! `docs/adr/0047-usual-signatures-are-recognised.md`. Pure.
 
 use cairn_core::WallTime;
+use hex_simd::{AsOut as _, AsciiCase};
 use http::{HeaderMap, HeaderName, header, request};
 use s3s::region::Region;
 use sha2::{Digest as _, Sha256};
@@ -75,11 +76,10 @@ impl<'r> Usual<'r> {
         }
         let signature = signature(claim.signature)?;
         let mut text = canonical_request(head, pairs, &claim)?;
-        let mut hash = [0; 64];
-        hex::encode_to_slice(Sha256::digest(&text), &mut hash).expect("two digits for each of 32 bytes");
+        let hash = Sha256::digest(&text);
         text.clear();
         [ALGORITHM, claim.stamp, scope].into_iter().for_each(|said| line(&mut text, said));
-        text.extend_from_slice(&hash);
+        hex_simd::encode_append(hash, &mut text, AsciiCase::Lower);
         Some(Self { access_key, day, region, signed: text, signature })
     }
 
@@ -209,7 +209,16 @@ fn is_canonical(text: &str, stands_for_itself: impl Fn(u8) -> bool) -> bool {
 }
 
 fn is_plain(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~')
+    // Digits and letters follow each other in no order that a processor could guess.
+    const PLAIN: [bool; 256] = {
+        let (mut plain, mut byte) = ([false; 256], 0u8);
+        while byte.is_ascii() {
+            plain[byte as usize] = byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~');
+            byte += 1;
+        }
+        plain
+    };
+    PLAIN[usize::from(byte)]
 }
 
 fn is_of_amazon(pair: &Pair<'_>) -> bool {
@@ -233,9 +242,10 @@ fn pieces<const N: usize>(text: &str, between: char) -> Option<[&str; N]> {
 }
 
 fn signature(digits: &str) -> Option<[u8; 32]> {
-    let mut signature = [0; 32];
-    hex::decode_to_slice(digits, &mut signature).ok()?;
-    (!digits.bytes().any(|digit| digit.is_ascii_uppercase())).then_some(signature)
+    let (digits, mut signature) = (<&[u8; 64]>::try_from(digits.as_bytes()).ok()?, [0; 32]);
+    hex_simd::decode(digits, signature[..].as_out()).ok()?;
+    // Without an early end all of them are looked at at once.
+    digits.iter().fold(true, |lower, digit| lower & !digit.is_ascii_uppercase()).then_some(signature)
 }
 
 /// Since 1970, of `yyyyMMddTHHmmssZ`.
