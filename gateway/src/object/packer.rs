@@ -10,11 +10,13 @@
 //! A flush makes the ETags of what has gathered, in step, and leaves out what is not as its client promised. It codes the rest
 //! as one stripe, waits until that is durable, and commits all of it in one proposal. What is too little for a stripe travels
 //! in the proposal itself and stands in the metadata until a rewrite packs it: a lone small PUT costs the log's syncs and no
-//! others, and leaves no tiny stripe behind. Alone, a small PUT waits for nobody: there is no timer here. In a crowd a flush
-//! lets everybody have a turn who is ready to run, for as long as that brings more: the clients that the flush before has
-//! answered come back a moment later, and the first of them must not leave alone.
+//! others, and leaves no tiny stripe behind. Alone, a small PUT waits for nobody. Beside another one a flush lets everybody have a
+//! turn who is ready to run, for as long as that brings more; behind a crowd it waits a moment for those who are [`expected`] back.
 
-use std::sync::Arc;
+mod expected;
+
+use core::ops::ControlFlow;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use cairn_core::ExtentId;
@@ -28,7 +30,9 @@ use cairn_machine::{FUNCTION_NEVER_RAISED, Outcome, Refusal, Row};
 use cairn_metadata::authorship;
 use cairn_placement::{Packing, PendingExtent, Stripes};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
 
+use self::expected::Expected;
 use super::purpose::{Destination, Purpose, Resolve};
 use super::store::Stored;
 use super::upload::Promised;
@@ -113,8 +117,41 @@ impl Arrival {
 #[derive(Debug, Clone)]
 pub struct Packer {
     queue: mpsc::Sender<Arrival>,
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
     under_way: Arc<Semaphore>,
+    expected: Mutex<Expected>,
     stripes: Arc<Stripes>,
+}
+
+impl Shared {
+    fn expected(&self) -> MutexGuard<'_, Expected> {
+        self.expected.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether another flush is under way, for whoever has leave for one.
+    fn is_crowded(&self) -> bool {
+        self.under_way.available_permits() < FLUSHES_MAX - 1
+    }
+}
+
+/// Counts among those who wait, until it is dropped.
+struct Waiting<'a>(&'a Shared);
+
+impl<'a> Waiting<'a> {
+    fn begin(shared: &'a Shared) -> Self {
+        shared.expected().came();
+        Self(shared)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.expected().went();
+    }
 }
 
 impl Packer {
@@ -122,8 +159,9 @@ impl Packer {
     pub fn start(stripes: Arc<Stripes>) -> Self {
         let (queue, arrivals) = mpsc::channel(QUEUE_MAX);
         let under_way = Arc::new(Semaphore::new(FLUSHES_MAX));
-        tokio::spawn(pack(arrivals, Arc::clone(&stripes), Arc::clone(&under_way)));
-        Self { queue, under_way, stripes }
+        let shared = Arc::new(Shared { under_way, expected: Mutex::default(), stripes });
+        tokio::spawn(pack(arrivals, Arc::clone(&shared)));
+        Self { queue, shared }
     }
 
     /// Stores a small object, together with others where there are some. The outcome is that of its own operation. Dropping
@@ -131,8 +169,9 @@ impl Packer {
     pub async fn put(&self, object: SmallObject) -> Result<Stored, Fault> {
         assert!((1..=PACKED_BYTES_MAX).contains(&(object.data.len() as u64)), "only small objects are packed");
         let author = authorship::author();
+        let _waiting = Waiting::begin(&self.shared);
         if let Some(slot) = self.slot_alone() {
-            let stripes = Arc::clone(&self.stripes);
+            let stripes = Arc::clone(&self.shared.stripes);
             let flushing = Finishing::new(async move {
                 let flushed = flush(&stripes, vec![(object, author)]).await;
                 drop(slot);
@@ -147,14 +186,16 @@ impl Packer {
         answer.await.map_err(|_| Fault::Unknown("a flush broke off".into()))?
     }
 
-    /// Leave for a flush of one object, where none is under way: nobody is there to share a stripe with.
+    /// Leave for a flush of one object, where none is under way and nobody is expected to share a stripe with.
     fn slot_alone(&self) -> Option<OwnedSemaphorePermit> {
-        let slot = Arc::clone(&self.under_way).try_acquire_owned().ok()?;
-        (self.under_way.available_permits() == FLUSHES_MAX - 1).then_some(slot)
+        if self.shared.expected().crowd(Instant::now()).is_some() {
+            return None;
+        }
+        Arc::clone(&self.shared.under_way).try_acquire_owned().ok().filter(|_| !self.shared.is_crowded())
     }
 }
 
-async fn pack(mut arrivals: mpsc::Receiver<Arrival>, stripes: Arc<Stripes>, under_way: Arc<Semaphore>) {
+async fn pack(mut arrivals: mpsc::Receiver<Arrival>, shared: Arc<Shared>) {
     let mut left_over = None;
     loop {
         let first = match left_over.take() {
@@ -164,22 +205,13 @@ async fn pack(mut arrivals: mpsc::Receiver<Arrival>, stripes: Arc<Stripes>, unde
                 None => return,
             },
         };
-        let slot = Arc::clone(&under_way).acquire_owned().await.expect("the semaphore is never closed");
+        let slot = Arc::clone(&shared.under_way).acquire_owned().await.expect("the semaphore is never closed");
         let mut flush = Gathered::default();
         flush.add(first);
-        let crowded = under_way.available_permits() < FLUSHES_MAX - 1;
-        for _ in 0..TURNS_MAX {
-            let before = flush.arrivals.len();
-            left_over = flush.gather(&mut arrivals);
-            let grew = flush.arrivals.len() > before || before == 1;
-            if !crowded || !grew || left_over.is_some() {
-                break;
-            }
-            tokio::task::yield_now().await;
-        }
-        let stripes = Arc::clone(&stripes);
+        left_over = flush.gather(&mut arrivals, &shared).await.break_value();
+        let shared = Arc::clone(&shared);
         tokio::spawn(async move {
-            flush.carry_out(&stripes).await;
+            flush.carry_out(&shared).await;
             drop(slot);
         });
     }
@@ -208,25 +240,59 @@ impl Gathered {
         self.arrivals.push(arrival);
     }
 
-    /// Adds what waits; what does not fit any more is handed back.
-    fn gather(&mut self, arrivals: &mut mpsc::Receiver<Arrival>) -> Option<Arrival> {
-        while let Ok(arrival) = arrivals.try_recv() {
-            if !self.has_room_for(&arrival) {
-                return Some(arrival);
-            }
-            self.add(arrival);
+    /// Adds one, or hands it back if it does not fit any more.
+    fn offer(&mut self, arrival: Arrival) -> ControlFlow<Arrival> {
+        if !self.has_room_for(&arrival) {
+            return ControlFlow::Break(arrival);
         }
-        None
+        self.add(arrival);
+        ControlFlow::Continue(())
     }
 
-    async fn carry_out(self, stripes: &Stripes) {
+    /// Adds who is expected, who waits, and who is about to; up to the first that does not fit.
+    async fn gather(&mut self, arrivals: &mut mpsc::Receiver<Arrival>, shared: &Shared) -> ControlFlow<Arrival> {
+        self.gather_expected(arrivals, shared).await?;
+        let crowded = shared.is_crowded();
+        for _ in 0..TURNS_MAX {
+            let before = self.arrivals.len();
+            while let Ok(arrival) = arrivals.try_recv() {
+                self.offer(arrival)?;
+            }
+            let grew = self.arrivals.len() > before || before == 1;
+            if !crowded || !grew {
+                break;
+            }
+            tokio::task::yield_now().await;
+        }
+        ControlFlow::Continue(())
+    }
+
+    async fn gather_expected(
+        &mut self,
+        arrivals: &mut mpsc::Receiver<Arrival>,
+        shared: &Shared,
+    ) -> ControlFlow<Arrival> {
+        let Some(crowd) = shared.expected().crowd(Instant::now()) else { return ControlFlow::Continue(()) };
+        while !crowd.is_back(self.arrivals.len(), self.bytes)
+            && let Ok(Some(arrival)) = timeout_at(crowd.until, arrivals.recv()).await
+        {
+            self.offer(arrival)?;
+        }
+        shared.expected().waited(crowd.is_back(self.arrivals.len(), self.bytes));
+        ControlFlow::Continue(())
+    }
+
+    async fn carry_out(self, shared: &Shared) {
+        let began = Instant::now();
         let mut replies = Vec::with_capacity(self.arrivals.len());
         let mut objects = Vec::with_capacity(self.arrivals.len());
         for Arrival { object, author, reply } in self.arrivals {
             replies.push(reply);
             objects.push((object, author));
         }
-        for (reply, answer) in replies.into_iter().zip(flush(stripes, objects).await) {
+        let answers = flush(&shared.stripes, objects).await;
+        shared.expected().flushed(began, Instant::now());
+        for (reply, answer) in replies.into_iter().zip(answers) {
             // Who no longer waits is not missed: the object is there, and says so when it is asked for.
             let _ = reply.send(answer);
         }
