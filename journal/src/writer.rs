@@ -262,7 +262,7 @@ impl Writer {
         if let Some(active) = self.active.as_mut().filter(|active| active.segment.key.ordinal == place.segment) {
             active.punched(place);
         }
-        self.count_out(&segment, &file, &[place], given_back)?;
+        self.count_out(&segment, &file, &[place], given_back);
         Ok(true)
     }
 
@@ -283,21 +283,12 @@ impl Writer {
         self.punched.insert(ordinal);
         let punched = file.punch(blocks.start, length);
         punched.map_err(|source| JournalError::io("punch", &self.segments.path(ordinal), source))?;
-        // They are gone whatever comes now: an error would have the owner list them again.
-        if let Err(error) = self.count_out(&segment, &file, stretch.places(), length) {
-            tracing::warn!(%error, "a segment without records is left to the next start");
-        }
+        self.count_out(&segment, &file, stretch.places(), length);
         Ok(())
     }
 
     /// Takes records that were punched out of their segment's figures, and removes it if they were its last.
-    fn count_out(
-        &mut self,
-        segment: &Segment,
-        file: &Arc<dyn File>,
-        places: &[Place],
-        given_back: u64,
-    ) -> Result<(), JournalError> {
+    fn count_out(&mut self, segment: &Segment, file: &Arc<dyn File>, places: &[Place], given_back: u64) {
         let seems_empty = {
             // A record that recovery did not believe was never counted: figures may be one off until the next start.
             let mut counts = segment.counts();
@@ -307,9 +298,15 @@ impl Writer {
             counts.punched_bytes = (counts.punched_bytes + given_back).min(counts.end.saturating_sub(held_bytes));
             counts.sealed && counts.live_records == 0
         };
-        let ordinal = segment.key.ordinal;
+        // They are gone whatever comes now: an error would have the owner list them again.
+        if seems_empty && let Err(error) = self.remove_if_empty(file, segment.key.ordinal) {
+            tracing::warn!(%error, "a segment without records is left to the next start");
+        }
+    }
+
+    fn remove_if_empty(&mut self, file: &Arc<dyn File>, ordinal: u32) -> Result<(), JournalError> {
         let unread = |source| JournalError::io("read the footer of", &self.segments.path(ordinal), source);
-        if seems_empty && is_empty(file, ordinal).map_err(unread)? {
+        if is_empty(file, ordinal).map_err(unread)? {
             self.remove_segments(&[ordinal])?;
         }
         Ok(())

@@ -99,8 +99,8 @@ impl FaultyFiles {
     pub fn stop_faults(&self) {
         self.hook.clear();
         let mut disk = self.disk();
-        let FaultPlan { capacity_bytes, device_reads, punches, .. } = disk.plan;
-        disk.plan = FaultPlan { capacity_bytes, device_reads, punches, ..FaultPlan::default() };
+        let FaultPlan { capacity_bytes, device_reads, punches, tears_holes, .. } = disk.plan;
+        disk.plan = FaultPlan { capacity_bytes, device_reads, punches, tears_holes, ..FaultPlan::default() };
         disk.fail_next.clear();
         disk.lie_next.clear();
         disk.power_off_after = None;

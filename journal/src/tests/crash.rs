@@ -91,7 +91,7 @@ impl Run {
     fn new(seed: u64) -> Self {
         // One in four disks cannot punch. (One that cannot be read past the page cache cannot keep these promises: it
         // serves what a failed sync left in memory, and loses it with the power.)
-        let plan = FaultPlan { punches: !seed.is_multiple_of(4), ..FaultPlan::default() };
+        let plan = FaultPlan { punches: !seed.is_multiple_of(4), tears_holes: seed % 2 == 1, ..FaultPlan::default() };
         Self {
             seed,
             files: FaultyFiles::new(seed, plan.clone()),
@@ -148,6 +148,16 @@ impl Run {
                 let held = journal.reader().read_record_device(place, &name(number)).unwrap();
                 assert_eq!(held.body, body(number, self.lengths[&number]), "only the kernel's memory differs");
                 continue;
+            }
+            // Its hole was made in part, behind its head. The body is for its owner to check, who wants it gone anyway.
+            if self.plan.tears_holes && self.doomed.contains(&number) {
+                let held = journal.reader().read_record(place, &name(number)).unwrap().body;
+                let written = body(number, self.lengths[&number]);
+                if held != written {
+                    let is_its_own = held.iter().zip(&written).all(|(held, written)| held == written || *held == 0);
+                    assert!(is_its_own, "record {number} has bytes of another");
+                    continue;
+                }
             }
             check_record(&journal, place, number, self.lengths[&number]);
             // Served from now on: it must stay.

@@ -409,8 +409,17 @@ impl Disk {
         hit.map(|hit| self.lie_next.remove(hit).0)
     }
 
-    /// What is left of a change that was under way: all, nothing, or for a write some of it.
+    /// What is left of a change that was under way: all, nothing, or for a write or a hole some of it.
     fn survivors(&mut self, change: Change) -> Vec<Change> {
+        if let Change::Punch { offset, length } = change
+            && self.plan.tears_holes
+            && self.coin()
+        {
+            let end = offset.saturating_add(length);
+            let cut = (offset + self.below(end - offset + 1)).next_multiple_of(PAGE_BYTES).min(end);
+            let made = if self.coin() { offset..cut } else { cut..end };
+            return vec![Change::Punch { offset: made.start, length: made.end - made.start }];
+        }
         let Change::Write { offset, bytes } = change else {
             return if self.coin() { vec![change] } else { Vec::new() };
         };

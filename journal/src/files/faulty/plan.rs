@@ -41,6 +41,8 @@ pub struct FaultPlan {
     pub device_reads: bool,
     /// Whether holes can be punched.
     pub punches: bool,
+    /// Whether a power cut may leave only the front or the back of one: filesystems make long holes in several steps.
+    pub tears_holes: bool,
 }
 
 impl Default for FaultPlan {
@@ -53,6 +55,7 @@ impl Default for FaultPlan {
             capacity_bytes: 1 << 40,
             device_reads: true,
             punches: true,
+            tears_holes: false,
         }
     }
 }

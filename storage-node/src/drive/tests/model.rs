@@ -9,8 +9,9 @@
 //! A delete is not synced by itself, so a power cut may undo it (invariant 7 has it collected again): what is not there
 //! after one is settled, and may never come back. Not so once a bit has flipped. A record whose punch was lost, and that
 //! rotted, passes for damage at a start which cannot read the footer and so looks at the record; with the footer it is there.
+//! Every second disk may undo half of a delete: that chunk comes back damaged, says so, and can be deleted again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_journal::files::faulty::{Lie, Operation};
 use futures::future::join_all;
@@ -96,6 +97,8 @@ struct World {
     disk: Simulated,
     plan: FaultPlan,
     chunks: BTreeMap<ChunkName, (usize, Fate)>,
+    /// Those that somebody has set about deleting since they were last seen whole.
+    doomed: BTreeSet<ChunkName>,
     next: u64,
     opened: u64,
     /// Whether the power went since the last time everything was looked at.
@@ -112,11 +115,12 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let plan = FaultPlan { cache_miss: 0.2, ..FaultPlan::default() };
+        let plan = FaultPlan { cache_miss: 0.2, tears_holes: seed % 2 == 1, ..FaultPlan::default() };
         Self {
             disk: Simulated::new(seed, plan.clone()),
             plan,
             chunks: BTreeMap::new(),
+            doomed: BTreeSet::new(),
             next: 0,
             opened: seed.wrapping_mul(1000),
             power_cut: false,
@@ -144,6 +148,7 @@ impl World {
         assert!(others.iter().all(|other| doomed.contains(other)), "{others:?} were not all offered");
         for gone in others.iter().chain([&name]) {
             self.chunks.get_mut(gone).unwrap().1 = fate;
+            self.doomed.insert(*gone);
         }
     }
 
@@ -204,7 +209,13 @@ impl World {
                 Err(_) if self.powerless() => return,
                 _ if fate == Fate::Lost => {}
                 Ok(()) if fate == Fate::Settled => panic!("{name} was gone for good, and is there whole"),
-                Ok(()) => drop(self.chunks.insert(*name, (length, Fate::Stored))),
+                Ok(()) => {
+                    self.chunks.insert(*name, (length, Fate::Stored));
+                    self.doomed.remove(name);
+                }
+                Err(ChunkError::Damaged { .. }) if self.plan.tears_holes && self.doomed.contains(name) => {
+                    self.chunks.insert(*name, (length, Fate::Lost));
+                }
                 Err(error) => self.lost(*name, length, fate, &error.to_string()),
             }
         }
@@ -214,7 +225,9 @@ impl World {
             match fate {
                 Fate::Stored => self.lost(name, length, fate, "not found"),
                 // Only a power cut settles what is pending; a lie comes out later still, and rot may hide it.
-                Fate::Deleted | Fate::Unknown if self.power_cut && self.rotten => {
+                Fate::Deleted | Fate::Unknown
+                    if self.power_cut && (self.rotten || self.may_hide_half_deleted(&name)) =>
+                {
                     self.chunks.insert(name, (length, Fate::Unknown));
                 }
                 Fate::Deleted | Fate::Unknown if self.power_cut && !self.lied => {
@@ -224,6 +237,11 @@ impl World {
             }
         }
         self.power_cut = false;
+    }
+
+    /// Half a hole is like rot, to a start that could not read the footer.
+    fn may_hide_half_deleted(&self, name: &ChunkName) -> bool {
+        self.plan.tears_holes && self.reads_failed > 0 && self.doomed.contains(name)
     }
 
     /// A chunk is not as it was put. Only a device that lies has that excuse.
@@ -269,6 +287,7 @@ impl World {
             Step::DeleteAround(index, spared) => self.delete_around(drive, index, spared).await,
             Step::Delete(index) => {
                 if let Some((name, length)) = self.nth(Fate::Stored, index) {
+                    self.doomed.insert(name);
                     let fate = match drive.delete(name).await {
                         Ok(was_there) => {
                             assert!(was_there || self.lied || self.flips > 0, "{name} was acknowledged");
