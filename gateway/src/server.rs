@@ -20,7 +20,7 @@ use crate::access::Peer;
 use crate::patience::Patient;
 use crate::service::Service;
 use crate::tls::Tls;
-use crate::turns::Crowd;
+use crate::turns::Turns;
 
 /// The most connections at a time. Who comes beyond waits in the kernel's queue.
 const CONNECTIONS_MAX: usize = 4096;
@@ -84,20 +84,24 @@ async fn accept_all(
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let graceful = GracefulShutdown::new();
     let mut running = JoinSet::new();
-    let (builder, crowd) = (builder(), Crowd::default());
+    let (builder, turns) = (builder(), Turns::default());
     loop {
         tokio::select! {
             biased;
             () = &mut shutdown => break,
             Some(_) = running.join_next(), if !running.is_empty() => {}
             (stream, peer, permit) = accept(&listener, &room, tls.is_some()) => {
-                let service = Arc::clone(&service);
+                let (service, seat) = (Arc::clone(&service), turns.seat());
                 let answer = service_fn(move |mut request: Request<Incoming>| {
                     request.extensions_mut().insert(peer);
-                    let service = Arc::clone(&service);
-                    async move { Ok::<_, Infallible>(service.answer(request).await) }
+                    let (service, turn) = (Arc::clone(&service), seat.turn());
+                    async move {
+                        let answer = service.answer(request).await;
+                        turn.await;
+                        Ok::<_, Infallible>(answer)
+                    }
                 });
-                let stream = crowd.join(Patient::new(stream, OPENING_MAX, STALL_MAX));
+                let stream = Patient::new(stream, OPENING_MAX, STALL_MAX);
                 let (builder, watcher, tls) = (builder.clone(), graceful.watcher(), tls.clone());
                 running.spawn(async move {
                     let ended = match tls {

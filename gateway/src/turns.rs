@@ -5,92 +5,85 @@
 //! in a crowd:  read, work | read, work | read, work | send | send | send
 //! ```
 //! An answer that is ready lets those tasks go first that are ready, too: once, and without a timer. The gateway's code and the
-//! kernel's then push each other out of the caches once for many requests, and whoever is woken by an answer finds several. See
+//! kernel's then take a core from each other once for many requests, and whoever is woken by an answer finds several. See
 //! `docs/adr/0054-a-crowd-takes-each-step-together.md`.
 
-use core::pin::Pin;
-use core::task::{Context, Poll, ready};
-use std::io;
+use core::future::poll_fn;
+use core::task::Poll;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-
-/// It is a crowd where so many others were answered between two answers of a connection.
+/// It is a crowd where so many requests of others have come between two of a connection.
 const CROWD_MIN: u64 = 8;
 
 /// The connections of one listener.
-#[derive(Debug, Clone, Default)]
-pub struct Crowd {
-    answers: Arc<AtomicU64>,
+#[derive(Debug, Default)]
+pub struct Turns {
+    requests: Arc<AtomicU64>,
 }
 
-/// A connection among others.
+/// One of them.
 #[derive(Debug)]
-pub struct InTurn<S> {
-    stream: S,
-    crowd: Crowd,
-    /// How many answers there had been with its last one.
-    answers: u64,
-    /// Whether something was read since then, so that the next write begins an answer.
-    asked: bool,
+pub struct Seat {
+    requests: Arc<AtomicU64>,
+    /// How many there had been with its last one.
+    seen: AtomicU64,
 }
 
-impl Crowd {
-    /// One more.
-    pub fn join<S>(&self, stream: S) -> InTurn<S> {
-        InTurn { stream, crowd: self.clone(), answers: self.answers.load(Ordering::Relaxed), asked: false }
+impl Turns {
+    /// For one more.
+    pub fn seat(&self) -> Seat {
+        Seat { requests: Arc::clone(&self.requests), seen: self.requests.load(Ordering::Relaxed).into() }
     }
 }
 
-impl<S> InTurn<S> {
-    fn poll_turn(&mut self, cx: &Context<'_>) -> Poll<()> {
-        if !std::mem::take(&mut self.asked) {
-            return Poll::Ready(());
-        }
-        let before = self.crowd.answers.fetch_add(1, Ordering::Relaxed);
-        let others = before - std::mem::replace(&mut self.answers, before + 1);
-        if others < CROWD_MIN {
-            return Poll::Ready(());
-        }
-        // Whoever wakes himself goes to the end of the line.
-        cx.waker().wake_by_ref();
-        Poll::Pending
+impl Seat {
+    /// A request has come. What its answer waits for before it is sent.
+    pub fn turn(&self) -> impl Future<Output = ()> + use<> {
+        let before = self.requests.fetch_add(1, Ordering::Relaxed);
+        let mut gives_way = before >= self.seen.swap(before + 1, Ordering::Relaxed) + CROWD_MIN;
+        poll_fn(move |cx| {
+            if !std::mem::take(&mut gives_way) {
+                return Poll::Ready(());
+            }
+            // To the end of the line as it is now. `yield_now` would let those go first, too, who come meanwhile.
+            cx.waker().wake_by_ref();
+            Poll::Pending
+        })
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for InTurn<S> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let polled = Pin::new(&mut self.stream).poll_read(cx, buffer);
-        self.asked |= polled.is_ready();
-        polled
-    }
-}
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for InTurn<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.poll_turn(cx));
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
-    }
+    use futures::future::try_join_all;
 
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        ready!(self.poll_turn(cx));
-        Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
-    }
+    use super::*;
 
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
+    /// In which order these work (`w`) and send (`s`) when all are asked at once.
+    async fn order(seats: &[Seat]) -> String {
+        let order = Arc::new(Mutex::new(String::new()));
+        let answer = |seat: &Seat| {
+            let (turn, order) = (seat.turn(), Arc::clone(&order));
+            tokio::spawn(async move {
+                order.lock().unwrap().push('w');
+                turn.await;
+                order.lock().unwrap().push('s');
+            })
+        };
+        try_join_all(seats.iter().map(answer)).await.unwrap();
+        order.lock().unwrap().clone()
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+    #[tokio::test]
+    async fn a_few_are_answered_at_once_and_a_crowd_when_all_of_it_was_heard() {
+        let turns = Turns::default();
+        let seats: Vec<Seat> = (0..12).map(|_| turns.seat()).collect();
+        order(&seats).await;
+        assert_eq!(order(&seats).await, "w".repeat(12) + &"s".repeat(12));
+        // Connections that are silent are no crowd.
+        order(&seats[..3]).await;
+        assert_eq!(order(&seats[..3]).await, "ws".repeat(3));
     }
 }

@@ -1,4 +1,4 @@
-//! How much memory a server takes from clients who promise much and break off.
+//! How much memory a server takes at rest, and from clients who promise much and break off.
 
 use std::fs;
 
@@ -16,11 +16,21 @@ const UPLOADS: usize = 64;
 /// What each of them says that it will send.
 const PROMISED_BYTES: u64 = 1 << 30;
 
-/// The most memory that a process had until now.
-fn peak_bytes(pid: u32) -> u64 {
+/// One of the kernel's figures of the memory of a process.
+fn bytes(pid: u32, figure: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmHWM:")).unwrap();
+    let line = status.lines().find(|line| line.starts_with(figure)).unwrap();
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
+}
+
+/// Without the program's file, of which the kernel maps as much as it likes: some 20 MiB.
+#[tokio::test]
+async fn at_rest_it_has_less_than_44_mebibytes_of_its_own() {
+    let home = tempfile::tempdir().unwrap();
+    let server = fresh(&home).start();
+    server.s3().make_bucket("stones").await.ok();
+    let own = bytes(server.pid(), "RssAnon:");
+    assert!(own < 44 << 20, "{} MiB", own >> 20);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -51,7 +61,7 @@ async fn sixty_four_uploads_that_promise_a_gibibyte_and_break_off_stay_below_one
         }
     });
     join_all(uploads).await;
-    let peak = peak_bytes(server.pid());
+    let peak = bytes(server.pid(), "VmHWM:");
     assert!(peak < 1 << 30, "{} MiB", peak >> 20);
     // Nothing of it is there, and the memory is free for others.
     let listed = server.s3().request("GET", "/stones", "", &[], bytes::Bytes::new()).await.ok();

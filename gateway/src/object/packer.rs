@@ -5,12 +5,12 @@
 //! put --+--> bounded queue --> one flush --+--> answered      while flushes are under way, the next one gathers
 //! put --+                                  +--> answered
 //!
-//! put, while none is under way --> a flush of its own, in the task that asks
+//! put, while none is under way and nobody is expected --> a flush of its own, in the task that asks
 //! ```
 //! A flush makes the ETags of what has gathered, in step, and leaves out what is not as its client promised. It codes the rest
 //! as one stripe, waits until that is durable, and commits all of it in one proposal. What is too little for a stripe travels
 //! in the proposal itself and stands in the metadata until a rewrite packs it: a lone small PUT costs the log's syncs and no
-//! others, and leaves no tiny stripe behind. Alone, a small PUT waits for nobody. Beside another one a flush lets everybody have a
+//! others, and leaves no tiny stripe behind. A lone client waits for nobody. Beside another flush one lets everybody have a
 //! turn who is ready to run, for as long as that brings more; behind a crowd it waits a moment for those who are [`expected`] back.
 
 mod expected;
@@ -188,7 +188,7 @@ impl Packer {
 
     /// Leave for a flush of one object, where none is under way and nobody is expected to share a stripe with.
     fn slot_alone(&self) -> Option<OwnedSemaphorePermit> {
-        if self.shared.expected().crowd(Instant::now()).is_some() {
+        if self.shared.expected().is_anybody(Instant::now()) {
             return None;
         }
         Arc::clone(&self.shared.under_way).try_acquire_owned().ok().filter(|_| !self.shared.is_crowded())
@@ -252,19 +252,20 @@ impl Gathered {
     /// Adds who is expected, who waits, and who is about to; up to the first that does not fit.
     async fn gather(&mut self, arrivals: &mut mpsc::Receiver<Arrival>, shared: &Shared) -> ControlFlow<Arrival> {
         self.gather_expected(arrivals, shared).await?;
-        let crowded = shared.is_crowded();
-        for _ in 0..TURNS_MAX {
+        let turns = if shared.is_crowded() { TURNS_MAX } else { 0 };
+        for _ in 0..turns {
             let before = self.arrivals.len();
-            while let Ok(arrival) = arrivals.try_recv() {
-                self.offer(arrival)?;
-            }
-            let grew = self.arrivals.len() > before || before == 1;
-            if !crowded || !grew {
+            tokio::task::yield_now().await;
+            self.gather_waiting(arrivals)?;
+            if self.arrivals.len() == before && before > 1 {
                 break;
             }
-            tokio::task::yield_now().await;
         }
         ControlFlow::Continue(())
+    }
+
+    fn gather_waiting(&mut self, arrivals: &mut mpsc::Receiver<Arrival>) -> ControlFlow<Arrival> {
+        std::iter::from_fn(|| arrivals.try_recv().ok()).try_for_each(|arrival| self.offer(arrival))
     }
 
     async fn gather_expected(
@@ -272,14 +273,18 @@ impl Gathered {
         arrivals: &mut mpsc::Receiver<Arrival>,
         shared: &Shared,
     ) -> ControlFlow<Arrival> {
-        let Some(crowd) = shared.expected().crowd(Instant::now()) else { return ControlFlow::Continue(()) };
+        let crowd = shared.expected().take(Instant::now());
+        self.gather_waiting(arrivals)?;
+        let Some(crowd) = crowd.filter(|crowd| !crowd.is_back(self.arrivals.len(), self.bytes)) else {
+            return ControlFlow::Continue(());
+        };
         while !crowd.is_back(self.arrivals.len(), self.bytes)
             && let Ok(Some(arrival)) = timeout_at(crowd.until, arrivals.recv()).await
         {
             self.offer(arrival)?;
         }
         shared.expected().waited(crowd.is_back(self.arrivals.len(), self.bytes));
-        ControlFlow::Continue(())
+        self.gather_waiting(arrivals)
     }
 
     async fn carry_out(self, shared: &Shared) {

@@ -9,6 +9,7 @@ mod buckets;
 mod configurations;
 mod copies;
 mod cors;
+mod crowds;
 mod encryption;
 mod forms;
 mod keys;

@@ -2,7 +2,7 @@
 //!
 //! Clients that wait for their answers come back with the next object, one after the other. If the first of them left at once, and
 //! the next few, each would cost the disks as much as all together, and the rest would wait behind them. So a flush that follows a
-//! crowd waits for as many, but no longer than one flush more would take. Where they do not come, because they are far away or
+//! crowd waits for as many, for about as long as one flush more would take. Where they do not come, because they are far away or
 //! have other things to do, it is tried ever more seldom. See `docs/adr/0054-a-crowd-takes-each-step-together.md`.
 
 use std::time::Duration;
@@ -16,7 +16,7 @@ const CROWD_MIN: usize = 4;
 const OBJECTS_ENOUGH: usize = 64;
 const BYTES_ENOUGH: usize = 256 * 1024;
 
-/// How long a crowd is waited for, however slow the disks are.
+/// How long a crowd is waited for, however slow the disks are. Timers add up to a millisecond or two.
 const PATIENCE_MAX: Duration = Duration::from_millis(4);
 
 /// Each wait in vain doubles the flushes up to the next one, so many times at most.
@@ -71,15 +71,21 @@ impl Expected {
         }
     }
 
-    /// Whom the next flush waits for.
-    pub fn crowd(&self, now: Instant) -> Option<Crowd> {
-        self.crowd.filter(|crowd| now < crowd.until)
+    /// Whether the next flush may have somebody to wait for.
+    pub fn is_anybody(&self, now: Instant) -> bool {
+        self.crowd.is_some_and(|crowd| now < crowd.until)
     }
 
-    /// It waits no longer.
+    /// Whom it waits for. No other flush does.
+    pub fn take(&mut self, now: Instant) -> Option<Crowd> {
+        self.crowd.take().filter(|crowd| now < crowd.until)
+    }
+
+    /// It has waited.
     pub fn waited(&mut self, came_back: bool) {
-        self.crowd = None;
         if came_back {
+            // Who was answered meanwhile is among them.
+            self.crowd = None;
             self.doubts = self.doubts.saturating_sub(1);
         } else {
             self.passes = (1 << self.doubts) - 1;
@@ -99,7 +105,8 @@ mod tests {
         (0..clients).for_each(|_| expected.came());
         expected.flushed(now - took, now);
         (0..clients).for_each(|_| expected.went());
-        expected.crowd(now)
+        assert!(!expected.is_anybody(now + took));
+        expected.take(now)
     }
 
     #[test]
@@ -107,7 +114,7 @@ mod tests {
         let (mut expected, now) = (Expected::default(), Instant::now());
         assert_eq!(behind(&mut expected, CROWD_MIN - 1, MS, now), None);
         assert_eq!(behind(&mut expected, 10, MS, now), Some(Crowd { size: 10, until: now + MS }));
-        assert_eq!(expected.crowd(now + MS), None);
+        assert_eq!(expected.take(now), None, "by one flush");
         assert_eq!(behind(&mut expected, 10, 500 * MS, now).unwrap().until, now + PATIENCE_MAX);
     }
 

@@ -45,6 +45,7 @@ pub fn md5(body: &str) -> String {
 /// A running gateway.
 pub struct Server {
     pub address: SocketAddr,
+    pub gateway: Arc<Gateway>,
     pub metadata: Client,
     pub drives: MemoryDrives,
     pub faults: Arc<FaultLog>,
@@ -115,19 +116,20 @@ impl Server {
             clock: SystemClock::start(),
             entropy: SystemEntropy::shared(),
         };
-        let gateway = Gateway::new(config, surroundings).unwrap();
+        let gateway = Arc::new(Gateway::new(config, surroundings).unwrap());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (stop, stopped) = oneshot::channel();
+        let serving = Arc::clone(&gateway);
         let running = tokio::spawn(async move {
-            gateway
+            serving
                 .serve(listener, async {
                     let _ = stopped.await;
                 })
                 .await
         });
         let http = client::Http::new(address);
-        Self { address, metadata, drives, faults, http, stop: Some(stop), running: Some(running), kept }
+        Self { address, gateway, metadata, drives, faults, http, stop: Some(stop), running: Some(running), kept }
     }
 
     /// Asks the server to stop; the number of connections that it had to cut.
