@@ -57,7 +57,7 @@ async fn those_who_come_back_one_after_the_other_share_one_stripe() {
 async fn who_comes_back_alone_waits_a_moment_once() {
     let server = behind_a_crowd().await;
     let first = put(&server, 0).await;
-    assert!((4 * MS..=5 * MS + 3 * COMMIT).contains(&first), "{first:?}");
+    assert!((16 * MS..=17 * MS + 3 * COMMIT).contains(&first), "{first:?}");
     let mut prompt = 0;
     for key in 0..10 {
         prompt += u32::from(put(&server, key).await <= COMMIT);

@@ -13,11 +13,11 @@ use tokio::time::Instant;
 const CROWD_MIN: usize = 4;
 
 /// So many objects, or bytes, are worth their syncs. Who comes behind them gathers while they are written.
-const OBJECTS_ENOUGH: usize = 64;
-const BYTES_ENOUGH: usize = 256 * 1024;
+const OBJECTS_ENOUGH: usize = 128;
+const BYTES_ENOUGH: usize = 512 * 1024;
 
 /// How long a crowd is waited for, however slow the disks are. Timers add up to a millisecond or two.
-const PATIENCE_MAX: Duration = Duration::from_millis(4);
+const PATIENCE_MAX: Duration = Duration::from_millis(16);
 
 /// Each wait in vain doubles the flushes up to the next one, so many times at most.
 const DOUBTS_MAX: u32 = 6;
