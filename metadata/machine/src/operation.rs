@@ -90,7 +90,6 @@ pub enum Operation {
     /// Adds an access key or gives it another secret. The root flag is kept as it was, or as given where it is new.
     #[n(1)]
     PutAccessKey {
-        /// Its id.
         #[n(0)]
         id: String,
         /// Its secret, sealed.
@@ -118,7 +117,6 @@ pub enum Operation {
     /// A session is alive, and says what it has done with. Neither mark ever goes back.
     #[n(3)]
     RenewSession {
-        /// Which one.
         #[n(0)]
         id: SessionId,
         /// Below this write counter it will commit nothing more.
@@ -133,7 +131,6 @@ pub enum Operation {
     /// request of the session that is repeated later is answered `SessionEnded`, this one too.
     #[n(4)]
     EndSession {
-        /// Which one.
         #[n(0)]
         id: SessionId,
         /// The renewal that the proposer saw.
@@ -143,7 +140,6 @@ pub enum Operation {
     /// Takes a lease that nobody holds, or that is held already by the same session.
     #[n(5)]
     TakeLease {
-        /// Which one.
         #[n(0)]
         lease: Lease,
         /// Who takes it.
@@ -164,7 +160,6 @@ pub enum Operation {
     /// `Removed` no road leads back.
     #[n(7)]
     SetDriveState {
-        /// Which one.
         #[n(0)]
         drive: DriveId,
         /// What it must be now.
@@ -203,14 +198,12 @@ pub enum Operation {
     /// Removes an empty bucket.
     #[n(10)]
     DeleteBucket {
-        /// Which one.
         #[n(0)]
         id: BucketId,
     },
     /// Switches the keeping of versions on or off. There is no way back to `Off`.
     #[n(11)]
     SetVersioning {
-        /// Which bucket.
         #[n(0)]
         id: BucketId,
         /// What it is to be.
@@ -235,17 +228,14 @@ pub enum Operation {
     /// Drops a stripe, its chunks becoming garbage, if no operation since gave it a living extent.
     #[n(13)]
     SettleStripe {
-        /// Which one.
         #[n(0)]
         id: StripeId,
     },
     /// Makes a version the newest of its key.
     #[n(14)]
     PutObject {
-        /// The bucket.
         #[n(0)]
         bucket: BucketId,
-        /// The key.
         #[n(1)]
         key: ObjectKey,
         /// What it is.
@@ -264,13 +254,10 @@ pub enum Operation {
     /// Deletes a version, or leaves a marker.
     #[n(15)]
     DeleteObject {
-        /// The bucket.
         #[n(0)]
         bucket: BucketId,
-        /// The key.
         #[n(1)]
         key: ObjectKey,
-        /// Which version.
         #[n(2)]
         version: VersionChoice,
         /// What must hold of it until then.
@@ -283,7 +270,6 @@ pub enum Operation {
     /// Adds the next page to a pending manifest; the first page makes it.
     #[n(16)]
     AddManifestPage {
-        /// Which manifest.
         #[n(0)]
         manifest: ManifestId,
         /// Which page: the number of pages until now.
@@ -299,7 +285,6 @@ pub enum Operation {
     /// Gives up a pending manifest: by its session, or by anyone once that session has ended.
     #[n(17)]
     AbandonManifest {
-        /// Which one.
         #[n(0)]
         manifest: ManifestId,
         /// Who asks.
@@ -309,7 +294,6 @@ pub enum Operation {
     /// Takes apart the next page of a retiring manifest.
     #[n(18)]
     RetirePage {
-        /// Which manifest.
         #[n(0)]
         manifest: ManifestId,
         /// The page that the proposer saw as next.
@@ -319,7 +303,6 @@ pub enum Operation {
     /// Names another chunk as a stripe's position: it was written and read back. Compare-and-set.
     #[n(19)]
     MovePosition {
-        /// Which stripe.
         #[n(0)]
         stripe: StripeId,
         /// Which position.
@@ -368,14 +351,12 @@ pub enum Operation {
     /// Removes an access key. The last one that may do everything stays.
     #[n(23)]
     RemoveAccessKey {
-        /// Its id.
         #[n(0)]
         id: String,
     },
     /// Begins a multipart upload.
     #[n(24)]
     CreateUpload {
-        /// The bucket.
         #[n(0)]
         bucket: BucketId,
         /// The key that the object will have.
@@ -393,7 +374,6 @@ pub enum Operation {
         /// `x-amz-meta-*`.
         #[n(5)]
         metadata: Vec<(String, String)>,
-        /// Tags.
         #[n(6)]
         tags: Option<Vec<(String, String)>>,
         /// The checksum that was asked for.
@@ -412,13 +392,10 @@ pub enum Operation {
     /// Puts a part, in place of the one with its number.
     #[n(25)]
     PutPart {
-        /// The bucket.
         #[n(0)]
         bucket: BucketId,
-        /// The key.
         #[n(1)]
         key: ObjectKey,
-        /// The upload.
         #[n(2)]
         upload: UploadId,
         /// The part's number, from 1 to 10,000.
@@ -443,13 +420,10 @@ pub enum Operation {
     /// Gives an upload up. Its parts go in steps, by [`Operation::RetireUpload`].
     #[n(26)]
     AbortUpload {
-        /// The bucket.
         #[n(0)]
         bucket: BucketId,
-        /// The key.
         #[n(1)]
         key: ObjectKey,
-        /// The upload.
         #[n(2)]
         upload: UploadId,
     },
@@ -457,16 +431,13 @@ pub enum Operation {
     /// more, so that the upload is as it was until it is completed.
     #[n(27)]
     AddPartsPage {
-        /// Which manifest.
         #[n(0)]
         manifest: ManifestId,
         /// Which page: the number of pages until now.
         #[n(1)]
         page: u32,
-        /// The bucket.
         #[n(2)]
         bucket: BucketId,
-        /// The key.
         #[n(3)]
         key: ObjectKey,
         /// The upload whose parts they are.
@@ -481,13 +452,10 @@ pub enum Operation {
     /// again, and fill another manifest.
     #[n(28)]
     CompleteUpload {
-        /// The bucket.
         #[n(0)]
         bucket: BucketId,
-        /// The key.
         #[n(1)]
         key: ObjectKey,
-        /// The upload.
         #[n(2)]
         upload: UploadId,
         /// The manifest that names its parts.
@@ -517,7 +485,6 @@ pub enum Operation {
     /// machine reads the source when it applies.
     #[n(30)]
     AddSharedPage {
-        /// Which manifest.
         #[n(0)]
         manifest: ManifestId,
         /// Which page: the number of pages until now.
@@ -539,13 +506,10 @@ pub enum Operation {
     /// Changes the tags of a version.
     #[n(31)]
     SetObjectTags {
-        /// The bucket.
         #[n(0)]
         bucket: BucketId,
-        /// The key.
         #[n(1)]
         key: ObjectKey,
-        /// Which version.
         #[n(2)]
         version: VersionChoice,
         /// The tags; none takes all of them away.
@@ -555,7 +519,6 @@ pub enum Operation {
     /// Configures something for a bucket, in place of what was configured.
     #[n(32)]
     PutBucketConfig {
-        /// Which bucket.
         #[n(0)]
         id: BucketId,
         /// What it says.
@@ -565,7 +528,6 @@ pub enum Operation {
     /// Takes a configuration away. That there was none is no error.
     #[n(33)]
     RemoveBucketConfig {
-        /// Which bucket.
         #[n(0)]
         id: BucketId,
         /// Which kind.
@@ -575,7 +537,6 @@ pub enum Operation {
     /// Makes a node known, with its drives, active. One that is known stays as it is; drives that are not are added.
     #[n(34)]
     RegisterNode {
-        /// Which one.
         #[n(0)]
         node: NodeId,
         /// Its zone; empty where nobody said.
@@ -609,7 +570,6 @@ pub enum Operation {
     /// Lets versions of a bucket be locked, or changes what holds for those without a retention. There is no way back.
     #[n(40)]
     LockBucket {
-        /// Which bucket.
         #[n(0)]
         id: BucketId,
         /// What holds.
@@ -619,13 +579,10 @@ pub enum Operation {
     /// Retains a version, in place of what retained it before.
     #[n(41)]
     SetRetention {
-        /// The bucket.
         #[n(0)]
         bucket: BucketId,
-        /// The key.
         #[n(1)]
         key: ObjectKey,
-        /// Which version.
         #[n(2)]
         version: VersionChoice,
         /// Until when; none lifts it.
@@ -638,13 +595,10 @@ pub enum Operation {
     /// Puts a version on legal hold, or lifts the hold.
     #[n(42)]
     SetLegalHold {
-        /// The bucket.
         #[n(0)]
         bucket: BucketId,
-        /// The key.
         #[n(1)]
         key: ObjectKey,
-        /// Which version.
         #[n(2)]
         version: VersionChoice,
         /// Whether it is held.
@@ -654,13 +608,10 @@ pub enum Operation {
     /// Says who may do what with a version.
     #[n(43)]
     SetObjectAcl {
-        /// The bucket.
         #[n(0)]
         bucket: BucketId,
-        /// The key.
         #[n(1)]
         key: ObjectKey,
-        /// Which version.
         #[n(2)]
         version: VersionChoice,
         /// Who; none means the owner of the bucket alone.
