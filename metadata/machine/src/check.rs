@@ -56,6 +56,7 @@ pub const CHECKERS: &[Checker] = &[
     Checker { name: "extents_lie_in_stripes", invariant: 4, run: contents::extents_lie_in_stripes },
     Checker { name: "stripes_are_placed", invariant: 6, run: stripes::stripes_are_placed },
     Checker { name: "removed_drives_hold_nothing", invariant: 6, run: stripes::removed_drives_hold_nothing },
+    Checker { name: "drives_are_indexed_by_node", invariant: 6, run: stripes::drives_are_indexed_by_node },
     Checker { name: "only_the_living_hold", invariant: 6, run: sessions::only_the_living_hold },
     Checker { name: "garbage_is_unnamed", invariant: 7, run: stripes::garbage_is_unnamed },
     Checker { name: "references_balance", invariant: 11, run: contents::references_balance },

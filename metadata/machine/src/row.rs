@@ -84,6 +84,8 @@ pub enum Table {
     Retirement = 0x41,
     /// Uploads whose parts are being taken away.
     UploadRetirement = 0x42,
+    /// The drives of each node that are not removed.
+    NodeDrive = 0x5A,
 }
 
 /// One type of row.

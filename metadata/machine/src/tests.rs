@@ -47,7 +47,7 @@ use crate::rows::profile::{ProfileId, ProfileRow};
 use crate::rows::session::{Lease, LeaseRow, SessionKind, SessionRow, SlotRow};
 use crate::rows::spent::SpentWriteRow;
 use crate::rows::stripe::{PlacedChunk, StripeLiveRow, StripeRow};
-use crate::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeRow, VoterRow};
+use crate::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeDriveRow, NodeRow, VoterRow};
 use crate::rows::upload::{
     BucketUploadsRow, PartRow, ReplacingPart, UploadChecksum, UploadId, UploadLedgerRow, UploadRetirementRow, UploadRow,
 };
@@ -231,6 +231,7 @@ fn every_row(on: &mut impl Examples) {
         label: "/mnt/a".into(),
     };
     on.row("drive", &DriveId(1), drive);
+    on.row("node_drive", &(NodeId(10), DriveId(1)), NodeDriveRow {});
     let session = SessionRow {
         kind: SessionKind::Repair,
         node: NodeId(10),

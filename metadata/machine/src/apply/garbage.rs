@@ -20,7 +20,6 @@ use crate::apply::context::Context;
 use crate::apply::session::could_commit;
 use crate::apply::stripe::change_ledger;
 use crate::apply::transaction::{Stop, Transaction, unknown};
-use crate::operation::OPERATION_ROWS_MAX;
 use crate::outcome::{Outcome, Refusal};
 use crate::row::{Row, Table};
 use crate::rows::garbage::{GarbageKey, GarbageRow};
@@ -123,10 +122,10 @@ pub fn due_until(rows: &(impl RowSource + ?Sized)) -> Result<LogIndex, RowError>
 /// [`due_until`] as the operations of an entry see it.
 fn due_inside<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<LogIndex, Stop> {
     let mut due = Due::default();
-    for (_, row) in rows.first::<SessionRow>(&[Table::Session as u8], OPERATION_ROWS_MAX)? {
+    for (_, row) in rows.all::<SessionRow>(&[Table::Session as u8])? {
         due.session(&row);
     }
-    for (_, node) in rows.first::<NodeRow>(&[Table::Node as u8], OPERATION_ROWS_MAX)? {
+    for (_, node) in rows.all::<NodeRow>(&[Table::Node as u8])? {
         if let Some(voter) = node.voter {
             let row = rows.get::<VoterRow>(&voter)?;
             due.voter(row.as_deref());

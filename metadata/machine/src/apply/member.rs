@@ -16,12 +16,14 @@
 use cairn_core::NodeId;
 
 use crate::apply::context::Context;
-use crate::apply::topology::{DRIVES_MAX, NAME_BYTES_MAX, NOTHING_REPORTED, add_drives, following_standard};
+use crate::apply::topology::{
+    DRIVES_MAX, NAME_BYTES_MAX, NOTHING_REPORTED, add_drives, following_standard, set_drive_state,
+};
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::operation::NewDrive;
 use crate::outcome::{Outcome, Refusal};
 use crate::row::{Row, Table};
-use crate::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeRow, VoterRow};
+use crate::rows::topology::{DriveRow, DriveState, NodeDriveRow, NodeRow, VoterRow};
 use crate::source::RowSource;
 
 pub(crate) fn register_node<S: RowSource + ?Sized>(
@@ -83,24 +85,18 @@ pub(crate) fn remove<S: RowSource + ?Sized>(
         return Err(unknown("node"));
     }
     let in_use = |what: String| Err(Refusal::NodeInUse { what }.into());
-    let members = rows.first::<VoterRow>(&[Table::Voter as u8], DRIVES_MAX)?;
+    let members = rows.all::<VoterRow>(&[Table::Voter as u8])?;
     let seat = rows.must::<NodeRow>(&node)?.voter;
     if seat.is_some() || members.iter().any(|(_, member)| member.node == Some(node)) {
         return in_use("it is a member of the log".to_owned());
     }
-    let drives = rows.first::<DriveRow>(&[Table::Drive as u8], DRIVES_MAX)?;
-    for (key, drive) in drives.into_iter().filter(|(_, drive)| drive.node == node) {
-        match drive.state {
-            DriveState::Removed => continue,
-            DriveState::Active => return in_use(format!("its drive {} takes data", drive.label)),
-            DriveState::Draining | DriveState::Lost => {}
+    for (key, _) in rows.all::<NodeDriveRow>(&NodeDriveRow::node_prefix(node))? {
+        let (_, id) = NodeDriveRow::parse_key(&key)?;
+        let drive = rows.must::<DriveRow>(&id)?;
+        if drive.state == DriveState::Active {
+            return in_use(format!("its drive {} takes data", drive.label));
         }
-        let chunks = rows.must::<DriveLedgerRow>(&DriveRow::parse_key(&key)?)?.chunks;
-        if chunks > 0 {
-            return Err(Refusal::DriveInUse { chunks }.into());
-        }
-        let (state, since, changed) = (DriveState::Removed, context.index, context.time);
-        rows.put_at(&key, DriveRow { state, since, changed, ..(*drive).clone() })?;
+        set_drive_state(rows, context, id, drive.state, DriveState::Removed)?;
     }
     rows.remove::<NodeRow>(&node)?;
     Ok(Outcome::Done)
@@ -141,7 +137,7 @@ pub(crate) fn dismiss<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, memb
     if rows.get::<VoterRow>(&member)?.is_none() {
         return Err(unknown("member"));
     }
-    let nodes = rows.first::<NodeRow>(&[Table::Node as u8], DRIVES_MAX)?;
+    let nodes = rows.all::<NodeRow>(&[Table::Node as u8])?;
     let voters = nodes.iter().filter(|(_, node)| node.voter.is_some()).count();
     for (key, node) in nodes {
         if node.voter == Some(member) {

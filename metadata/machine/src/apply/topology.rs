@@ -25,7 +25,7 @@ use crate::outcome::{Outcome, Refusal};
 use crate::row::{Row, Table};
 use crate::rows::cluster::ClusterRow;
 use crate::rows::profile::{ProfileId, ProfileRow};
-use crate::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeRow, VoterRow};
+use crate::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeDriveRow, NodeRow, VoterRow};
 use crate::source::RowSource;
 
 /// The most drives in one operation, and the most that STANDARD is followed for.
@@ -64,6 +64,7 @@ pub(crate) fn add_drives<S: RowSource + ?Sized>(
         };
         rows.put(&drive.id, row)?;
         rows.put(&drive.id, DriveLedgerRow::default())?;
+        rows.put(&(node, drive.id), NodeDriveRow {})?;
     }
     Ok(())
 }
@@ -130,6 +131,7 @@ pub(crate) fn set_drive_state<S: RowSource + ?Sized>(
             if chunks > 0 {
                 return Err(Refusal::DriveInUse { chunks }.into());
             }
+            rows.remove::<NodeDriveRow>(&(row.node, drive))?;
         }
         _ => return Err(malformed("no road leads from that state to the other")),
     }
@@ -151,6 +153,8 @@ pub(crate) fn move_drive<S: RowSource + ?Sized>(
         return Err(Refusal::Changed.into());
     }
     rows.put_at(&key, DriveRow { node: to, ..(*row).clone() })?;
+    rows.remove::<NodeDriveRow>(&(from, drive))?;
+    rows.put(&(to, drive), NodeDriveRow {})?;
     Ok(Outcome::Done)
 }
 
@@ -166,7 +170,7 @@ pub(crate) fn report_run<S: RowSource + ?Sized>(
     if index >= context.index {
         return Err(malformed("a run that contains the future"));
     }
-    let nodes = rows.first::<NodeRow>(&[Table::Node as u8], DRIVES_MAX)?;
+    let nodes = rows.all::<NodeRow>(&[Table::Node as u8])?;
     if !nodes.iter().any(|(_, node)| node.voter == Some(voter)) {
         return Err(unknown("voter"));
     }

@@ -34,7 +34,7 @@ use crate::rows::repair::RepairWishesRow;
 use crate::rows::session::{LeaseRow, SessionRow, SlotRow};
 use crate::rows::spent::SpentWriteRow;
 use crate::rows::stripe::{StripeLiveRow, StripeRow};
-use crate::rows::topology::{DriveLedgerRow, DriveRow, NodeRow, VoterRow};
+use crate::rows::topology::{DriveLedgerRow, DriveRow, NodeDriveRow, NodeRow, VoterRow};
 use crate::rows::upload::{BucketUploadsRow, PartRow, UploadLedgerRow, UploadRetirementRow, UploadRow};
 use crate::source::{RowError, RowSource};
 
@@ -149,6 +149,7 @@ tables! {
     garbage: GarbageRow,
     retirements: RetirementRow,
     upload_retirements: UploadRetirementRow,
+    node_drives: NodeDriveRow,
 }
 
 /// The rows as the operations of one entry see them.
@@ -262,6 +263,12 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
     pub(crate) fn remove_at<R: Tabled>(&mut self, key: &[u8]) -> Result<(), Stop> {
         let first = R::of_mut(&mut self.tables).write(key, None, self.operation);
         self.count(usize::from(first), key.len())
+    }
+
+    /// All rows under a prefix, in order of their keys. If one operation may not read them all, it is refused as too large:
+    /// a decision about all rows is never made from some of them.
+    pub(crate) fn all<R: Tabled>(&mut self, prefix: &[u8]) -> Result<Vec<(Bytes, Rc<R>)>, Stop> {
+        self.first(prefix, OPERATION_ROWS_MAX + 1)
     }
 
     /// The first rows under a prefix, in order of their keys, at most so many.

@@ -3,7 +3,7 @@
 use core::ops::ControlFlow;
 use std::collections::BTreeMap;
 
-use cairn_core::{BucketId, BucketName, DriveId, ExtentId, ObjectKey, SessionId, StripeId, VersionId, WriteId};
+use cairn_core::{BucketId, BucketName, DriveId, ExtentId, NodeId, ObjectKey, SessionId, StripeId, VersionId, WriteId};
 
 use crate::operation::OPERATION_BYTES_MAX;
 use crate::row::Row;
@@ -17,7 +17,7 @@ use crate::rows::object::{Content, ObjectRow, OlderVersionRow};
 use crate::rows::session::{LeaseRow, SessionRow, SlotRow};
 use crate::rows::spent::SpentWriteRow;
 use crate::rows::stripe::{StripeLiveRow, StripeRow};
-use crate::rows::topology::{DriveLedgerRow, DriveRow};
+use crate::rows::topology::{DriveLedgerRow, DriveRow, NodeDriveRow};
 use crate::rows::upload::{BucketUploadsRow, PartRow, UploadId, UploadLedgerRow, UploadRetirementRow, UploadRow};
 use crate::source::{RowError, RowSource};
 
@@ -43,6 +43,7 @@ pub struct Loaded {
     pub(super) stripes: BTreeMap<StripeId, StripeRow>,
     pub(super) lives: BTreeMap<StripeId, StripeLiveRow>,
     pub(super) drives: BTreeMap<DriveId, DriveRow>,
+    pub(super) node_drives: BTreeMap<(NodeId, DriveId), NodeDriveRow>,
     pub(super) drive_ledgers: BTreeMap<DriveId, DriveLedgerRow>,
     pub(super) here: BTreeMap<ExtentId, HereRow>,
     pub(super) here_ledger: Option<HereLedgerRow>,
@@ -90,6 +91,7 @@ impl Loaded {
             stripes: table(rows)?,
             lives: table(rows)?,
             drives: table(rows)?,
+            node_drives: table(rows)?,
             drive_ledgers: table(rows)?,
             here: table(rows)?,
             here_ledger: HereLedgerRow::get(rows, &())?,

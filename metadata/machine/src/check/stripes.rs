@@ -32,6 +32,16 @@ pub(super) fn removed_drives_hold_nothing(rows: &Loaded, found: &mut Vec<String>
     }
 }
 
+/// The index of drives by node has exactly the drives that are not removed.
+pub(super) fn drives_are_indexed_by_node(rows: &Loaded, found: &mut Vec<String>) {
+    let present = rows.drives.iter().filter(|(_, drive)| drive.state != DriveState::Removed);
+    let present: BTreeSet<_> = present.map(|(id, drive)| (drive.node, *id)).collect();
+    let indexed: BTreeSet<_> = rows.node_drives.keys().copied().collect();
+    for (node, drive) in present.symmetric_difference(&indexed) {
+        found.push(format!("the index and the drive's row disagree on whether {node:?} has {drive:?}"));
+    }
+}
+
 /// No chunk is both garbage and a position of a stripe.
 pub(super) fn garbage_is_unnamed(rows: &Loaded, found: &mut Vec<String>) {
     for (garbage, row) in &rows.garbage {

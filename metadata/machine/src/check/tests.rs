@@ -22,7 +22,7 @@ use crate::rows::object::{
 use crate::rows::profile::ProfileId;
 use crate::rows::session::{Lease, LeaseRow, SlotRow};
 use crate::rows::stripe::{PlacedChunk, StripeLiveRow, StripeRow};
-use crate::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
+use crate::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeDriveRow};
 use crate::rows::upload::{BucketUploadsRow, PartRow, UploadId};
 use crate::source::MapRows;
 
@@ -97,6 +97,7 @@ pub(crate) fn whole() -> MapRows {
             label: String::new(),
         };
         put(&mut rows, &DriveId(drive), row);
+        put(&mut rows, &(NodeId(1), DriveId(drive)), NodeDriveRow {});
         put(&mut rows, &DriveId(drive), DriveLedgerRow { chunks: 1, bytes: 64, ..Default::default() });
     }
     rows
@@ -161,6 +162,7 @@ fn every_checker_can_fail() {
                 put(rows, &DriveId(1), DriveRow { state: DriveState::Removed, ..row });
             }),
         ),
+        ("drives_are_indexed_by_node", Box::new(|rows| put(rows, &(NodeId(2), DriveId(1)), NodeDriveRow {}))),
         (
             "only_the_living_hold",
             Box::new(|rows| {

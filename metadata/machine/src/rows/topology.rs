@@ -104,6 +104,36 @@ impl Row for DriveRow {
     cbor_row!();
 }
 
+/// An index of drives by node. Drive rows are never deleted, so their table may exceed what one operation can read. This
+/// index has a row for each drive that is not removed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct NodeDriveRow {}
+
+impl NodeDriveRow {
+    /// The common prefix of the keys of one node's drives.
+    pub fn node_prefix(node: NodeId) -> Vec<u8> {
+        [&[Table::NodeDrive as u8][..], &node.to_bytes()].concat()
+    }
+}
+
+impl Row for NodeDriveRow {
+    const TABLE: Table = Table::NodeDrive;
+    type Key = (NodeId, DriveId);
+
+    fn write_key((node, drive): &Self::Key, out: &mut Vec<u8>) {
+        out.extend_from_slice(&node.to_bytes());
+        out.extend_from_slice(&drive.to_bytes());
+    }
+
+    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
+        let (node, drive) = bytes.split_at_checked(NodeId::BYTES)?;
+        Some((NodeId::from_bytes(node.try_into().ok()?), DriveId::from_bytes(drive.try_into().ok()?)))
+    }
+
+    cbor_row!();
+}
+
 /// What a drive holds, by the log's count. Kept by the same operations that change it (invariant 11).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct DriveLedgerRow {

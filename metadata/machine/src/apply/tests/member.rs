@@ -159,3 +159,30 @@ fn a_node_is_forgotten_once_nothing_of_it_is_needed() {
     assert!(matches!(refusal(&remove(&mut lab)), Some(Refusal::Unknown { .. })));
     assert_eq!(refusal(&lab.alone(register)), Some(&Refusal::Changed), "and its drive never comes back as what it was");
 }
+
+#[test]
+fn remove_node_sees_its_drives_among_thousands() {
+    let (mut lab, _) = Lab::formed();
+    let drive = |id| NewDrive { id: DriveId(id), weight: 1, label: String::new() };
+    // More drives than one operation may read, all with smaller ids than the drive under test.
+    for batch in 1..=5 {
+        let drives = (batch * 1000..batch * 1000 + 1000).map(drive).collect();
+        assert_eq!(lab.measured(GATE, Operation::RegisterDrives { node: NODE, drives }).0, Outcome::Done);
+    }
+    let register = Operation::RegisterNode { node: OTHER, zone: String::new(), drives: vec![drive(9000)] };
+    assert_eq!(lab.alone(register), Outcome::Done);
+    assert!(matches!(refusal(&lab.one(GATE, Operation::RemoveNode(OTHER))), Some(Refusal::NodeInUse { .. })));
+    assert_eq!(lab.set_state(9000, DriveState::Active, DriveState::Lost), Outcome::Done);
+    assert_eq!(lab.one(GATE, Operation::RemoveNode(OTHER)), Outcome::Done);
+    assert_eq!(lab.get::<DriveRow>(&DriveId(9000)).unwrap().state, DriveState::Removed);
+}
+
+#[test]
+fn remove_node_sees_a_member_beyond_the_first_thousand() {
+    let (mut lab, _) = Lab::formed();
+    for _ in 0..1100 {
+        assert!(matches!(lab.measured(GATE, Operation::AdmitMember { node: NODE }).0, Outcome::Admitted { .. }));
+    }
+    join(&mut lab, OTHER);
+    assert!(matches!(refusal(&lab.one(GATE, Operation::RemoveNode(OTHER))), Some(Refusal::NodeInUse { .. })));
+}

@@ -502,8 +502,8 @@ impl Model {
         self.lab.renew(REPAIR, counter);
         assert_eq!(self.lab.one(GATE, Operation::DeleteBucket { id: self.bucket }), Outcome::Done);
         let left: Vec<u8> = self.lab.rows.0.keys().map(|key| key[0]).filter(|&table| table >= 0x0A).collect();
-        let ledgers = left.iter().filter(|&&table| table == Table::DriveLedger as u8).count();
-        assert_eq!(left.len(), ledgers, "something is left: tables {left:?}");
+        let permanent = [Table::DriveLedger, Table::NodeDrive].map(|table| table as u8);
+        assert!(left.iter().all(|table| permanent.contains(table)), "something is left: tables {left:?}");
     }
 }
 
