@@ -5,7 +5,7 @@
 //! to a process (traffic, the engines of its drives, `process_*`) is its own. `docs/operations/metrics.md` lists all names.
 //!
 //! - [`listener`]: who may ask; [`table`]: numbers with labels
-//! - [`safety`], [`exposure`], [`engines`], [`members`], [`peers`], [`certificates`], [`process`]: what is told
+//! - [`safety`], [`exposure`], [`engines`], [`members`], [`peers`], [`certificates`], [`process`], [`runs`]: what is told
 
 pub mod certificates;
 pub mod engines;
@@ -15,6 +15,7 @@ pub mod listener;
 pub mod members;
 pub mod peers;
 pub mod process;
+pub mod runs;
 pub mod safety;
 pub mod table;
 
@@ -64,6 +65,7 @@ impl Metrics {
         }
         engines::register(cairn, &self.admin.engines());
         table::total(cairn, "disk_syncs", "Times that a file or a directory was synced to its disk", real::syncs());
+        runs::register(cairn, &self.admin.node.status());
         members::register(cairn, &raft::look(&self.admin.node, &self.admin.client).members);
         certificates::register(cairn, self.admin.certificates.ends(), self.admin.clock.wall());
         if let Some(outlook) = &self.admin.outlook {

@@ -23,7 +23,7 @@
 //! - `judge`, `foresight`: what an entry amounts to, and that this is known before the log has written it
 //! - [`MetadataNode::read_log`] (`reading`): the log itself, for people; `refusals`: what of it had no effect; [`authorship`]: who asked
 //! - `scrubbing`: reads runs back, now and then; `suspicion`: what a process leaves that could not read its rows
-//! - `runs`: when a run is cut, and in which order things are said and removed; `history`: what is kept of the log
+//! - `runs`: flushes and compactions, and the order in which runs are marked and removed; `history`: what is kept of the log
 //! - `witnesses`: what the leader asks all members: the versions that they know, what their clocks say; `calendar`: what it makes of these;
 //!   `landmarks`: whether all have the same rows
 //! - `housekeeping`, `expiry`: the end of sessions whose process is gone
@@ -90,6 +90,6 @@ pub use raft::{FormatError, MemberStatus};
 pub use reading::{LogContent, LogEntry, LogPage, LogReadError};
 pub use refusals::Refused;
 pub use session::WriteTicket;
-pub use status::{MetadataStatus, Part};
+pub use status::{MaintenanceFailures, MetadataStatus, Part};
 pub use view::View;
 pub use wire::BODY_BYTES_MAX;

@@ -27,7 +27,7 @@ use crate::peers::{PeerCall, PeerError};
 use crate::propose::{Gatherer, Proposer, gather};
 use crate::raft::{AppliedState, Installer, Kept, Mark, NewestMark, OpenError, Parts, Raft, RaftStartError};
 use crate::receiving::{Receiver, answer_offer, answer_piece};
-use crate::runs::{Keeper, KeeperReport};
+use crate::runs::{Compactor, Keeper, KeeperReport, RunStore};
 use crate::scrubbing::Scrubber;
 use crate::status::MetadataStatus;
 use crate::suspicion::Suspicion;
@@ -146,12 +146,14 @@ impl MetadataNode {
         let applied = Arc::new(Applied::new(state, config.cut, entries));
         let (failure, tasks, newest) = (Failure::noting(suspicion), Tasks::new(), NewestMark::new(mark));
         let turn = Arc::new(tokio::sync::Mutex::new(()));
+        let compacting = Arc::new(tokio::sync::Mutex::new(()));
         let installer = Installer {
             config: config.clone(),
             rows: rows.clone(),
             applied: applied.clone(),
             log: log.clone(),
             newest: newest.clone(),
+            compacting: compacting.clone(),
             turn: turn.clone(),
         };
         let parts = Parts {
@@ -186,23 +188,23 @@ impl MetadataNode {
         };
         tasks.spawn(gather(queue, gatherer));
         let (run_places, places) = follow(config.run_places());
-        let keeper = Keeper {
-            places,
+        let store = Arc::new(RunStore {
+            places: run_places.subscribe(),
             config: config.clone(),
             rows: rows.clone(),
             applied: applied.clone(),
             log: log.clone(),
             newest: newest.clone(),
-            raft: raft.clone(),
-            proposer: proposer.clone(),
             failure: failure.clone(),
             report: Arc::default(),
             stopping,
-            directories: config.run_directories.clone(),
-            frozen: None,
+            directories: Mutex::default(),
             turn,
-        };
-        let report = keeper.report.clone();
+            flushed: tokio::sync::Notify::new(),
+        });
+        let report = store.report.clone();
+        let compactor = Compactor::new(store.clone(), places, compacting);
+        let keeper = Keeper { store, raft: raft.clone(), proposer: proposer.clone(), frozen: None };
         let scrubber = Scrubber {
             config: config.clone(),
             rows: rows.clone(),
@@ -216,6 +218,7 @@ impl MetadataNode {
         let (swept_sender, swept) = follow(covered.is_some());
         if covered.is_none() {
             tasks.spawn(keeper.run());
+            tasks.spawn(compactor.run());
             tasks.spawn(scrubber.run());
         }
         let inner = Arc::new(Inner {
@@ -328,6 +331,7 @@ impl MetadataNode {
             true => inner.astray.lock().unwrap_or_else(PoisonError::into_inner).clone(),
             false => BTreeSet::new(),
         };
+        let maintenance = inner.keeper.failures().clone();
         MetadataStatus {
             voter: inner.config.voter,
             leader: leadership.leader,
@@ -346,6 +350,7 @@ impl MetadataNode {
             effects_hash: state.effects_hash,
             astray,
             run_error: inner.keeper.last_error(),
+            maintenance,
             failure: inner.failure.cause(),
         }
     }

@@ -8,34 +8,33 @@
 //! Nothing is removed before the log has acknowledged the mark that replaces it, so a crash at any point leaves a mark
 //! whose runs and log are there. A run that no acknowledged mark names is a file without meaning; it goes with the next
 //! cleaning up.
+//!
+//! Flushes (cuts) and compactions (merges) run in separate tasks, [`Keeper`] and [`Compactor`], which share a [`RunStore`].
+//! A flush waits for a compaction only when the set already has as many runs as a mark can name.
 
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+mod backoff;
+mod compactor;
+mod store;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_core::LogIndex;
-use cairn_core::follow::Receiver;
 use cairn_machine::rows::topology::VoterRow;
 use cairn_machine::{Operation, Row};
-use cairn_oplog::{LogRecord, OpLog, OpLogError};
-use cairn_rows::{MergePolicy, MergeProgress, Retired, Rows, RowsError, RunId, RunSet, merge_plan};
-use tokio::sync::Mutex as TurnMutex;
-use tokio_util::sync::CancellationToken;
+use cairn_rows::RowsError;
 
-use crate::applied::Applied;
-use crate::config::{NodeConfig, RunPlaces};
-use crate::error::NodeFailure;
-use crate::failure::Failure;
 use crate::history;
 use crate::propose::Proposer;
-use crate::raft::{AppliedState, Kept, Mark, NewestMark, Position, Raft};
+use crate::raft::{AppliedState, Position, Raft};
+use crate::status::MaintenanceFailures;
 use crate::view::RowsAt;
+
+pub(crate) use compactor::Compactor;
+pub(crate) use store::RunStore;
 
 /// How long the keeper waits before it tries again what failed: a full or failing drive does not change in a moment.
 const RETRY: Duration = Duration::from_secs(10);
-
-/// How much of a merge is done at a time, so that closing the node does not wait for all of it.
-const MERGE_STEP_BYTES: u64 = 4 << 20;
 
 /// Why there is no new set of runs.
 #[derive(Debug, thiserror::Error)]
@@ -46,11 +45,8 @@ enum KeepError {
     /// The rows cannot be believed any more: the node stops, and a start fills the overlay from the log.
     #[error(transparent)]
     Rows(RowsError),
-    /// The log has failed, and with it the node.
-    #[error("the operation log: {0}")]
-    Log(OpLogError),
-    /// The node is being closed.
-    #[error("the node is being closed")]
+    /// The node is being closed, or has failed.
+    #[error("the node is stopping")]
     Closing,
 }
 
@@ -59,6 +55,7 @@ impl From<RowsError> for KeepError {
         match error {
             RowsError::Write { .. }
             | RowsError::ReadBack(_)
+            | RowsError::FooterTooLarge { .. }
             | RowsError::TooManyRuns
             | RowsError::MergeUnderWay
             | RowsError::MergeOver
@@ -78,6 +75,7 @@ pub(crate) struct KeeperReport {
     last_error: Mutex<Option<String>>,
     /// What reading back has found that no copy has.
     damage: Mutex<Option<String>>,
+    failures: Mutex<MaintenanceFailures>,
 }
 
 impl KeeperReport {
@@ -92,73 +90,50 @@ impl KeeperReport {
         *self.damage.lock().unwrap_or_else(PoisonError::into_inner) = damage;
     }
 
+    /// The failures of flushes and compactions, locked.
+    pub(crate) fn failures(&self) -> MutexGuard<'_, MaintenanceFailures> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn set(&self, error: Option<String>) {
         *self.last_error.lock().unwrap_or_else(PoisonError::into_inner) = error;
     }
 }
 
-/// Cuts, marks, merges, reports and cleans up.
+/// Flushes the memtable, purges the log and reports the new run.
 pub(crate) struct Keeper {
-    pub(crate) config: Arc<NodeConfig>,
-    pub(crate) rows: Rows,
-    pub(crate) applied: Arc<Applied>,
-    pub(crate) log: OpLog,
-    pub(crate) newest: NewestMark,
+    pub(crate) store: Arc<RunStore>,
     pub(crate) raft: Raft,
     pub(crate) proposer: Proposer,
-    pub(crate) failure: Failure,
-    pub(crate) report: Arc<KeeperReport>,
-    pub(crate) stopping: CancellationToken,
-    /// The directories, in the order in which they are chosen: one that failed goes to the end.
-    pub(crate) directories: Vec<PathBuf>,
-    /// Where runs should lie, when drives come and go.
-    pub(crate) places: Receiver<RunPlaces>,
     /// What was applied when the overlay was frozen, until the run is there, and how often the rows had been replaced by
     /// then: a leader's runs may take their place meanwhile.
     pub(crate) frozen: Option<(u64, AppliedState)>,
-    /// Held while the set of runs changes, until the log has acknowledged the mark. Never while Raft is waited for, which
-    /// may wait for this.
-    pub(crate) turn: Arc<TurnMutex<()>>,
 }
 
 impl Keeper {
     /// Keeps the runs until the node is closed.
     pub(crate) async fn run(mut self) {
+        let store = self.store.clone();
         self.begin().await;
         loop {
             tokio::select! {
                 biased;
-                () = self.stopping.cancelled() => return,
-                () = self.applied.cut_due() => {}
-                changed = self.places.changed() => {
-                    if changed.is_err() {
-                        return;
-                    }
-                    self.move_in().await;
-                    continue;
-                }
+                () = store.stopping.cancelled() => return,
+                () = store.applied.cut_due() => {}
             }
             loop {
-                let result = self.renew().await;
-                self.report.set(result.as_ref().err().map(KeepError::to_string));
+                let result = self.flush().await;
+                store.report.set(result.as_ref().err().map(KeepError::to_string));
                 match result {
                     Ok(()) => break,
                     Err(KeepError::Again(error)) => {
                         tracing::error!(%error, "no run could be cut; it will be tried again");
-                        self.pass_over(&error);
-                        if self.wait(RETRY).await.is_err() {
+                        store.report.failures().flushes += 1;
+                        if store.clean_up_after(&error).await.is_err() || self.wait(RETRY).await.is_err() {
                             return;
                         }
                     }
-                    Err(KeepError::Rows(error)) => {
-                        let index = self.applied.index().0;
-                        self.failure.fail(NodeFailure::Rows { index, reason: error.to_string() });
-                        return;
-                    }
-                    Err(KeepError::Log(error)) => {
-                        self.failure.fail(NodeFailure::Log(error.to_string()));
-                        return;
-                    }
+                    Err(KeepError::Rows(error)) => return store.fail(&error),
                     Err(KeepError::Closing) => return,
                 }
             }
@@ -168,12 +143,14 @@ impl Keeper {
     /// What a crash may have left undone: files that the newest mark does not name, copies that are missing, a run that
     /// was not reported.
     async fn begin(&mut self) {
-        let set = self.rows.run_set();
-        self.retire(set).await;
-        self.mend().await;
-        let Some(mark) = self.newest.get() else { return };
+        let store = self.store.clone();
+        if store.remove_unused().await.is_err() {
+            return;
+        }
+        store.mend().await;
+        let Some(mark) = store.newest.get() else { return };
         let Some(last) = mark.applied.last else { return };
-        let reported = VoterRow::get(&RowsAt(self.rows.view()), &self.config.voter);
+        let reported = VoterRow::get(&RowsAt(store.rows.view()), &store.config.voter);
         let behind = |row: VoterRow| row.run_index < LogIndex(last.index);
         match reported {
             Ok(row) if row.is_none_or(behind) => self.say_run(LogIndex(last.index)).await,
@@ -183,58 +160,38 @@ impl Keeper {
     }
 
     /// A new run, and what follows from it.
-    async fn renew(&mut self) -> Result<(), KeepError> {
-        let turn = self.turn.clone();
-        let turn = turn.lock().await;
-        let now = self.applied.replaced();
+    async fn flush(&mut self) -> Result<(), KeepError> {
+        let store = self.store.clone();
+        let turn = store.take_turn().await?;
+        let now = store.applied.replaced();
         let state = match self.frozen.take().filter(|(replaced, _)| *replaced == now) {
             Some((_, state)) => state,
             None => {
-                let rows = &self.rows;
-                let frozen = self.applied.cut(|state| rows.freeze().map(|at| at.map(|index| (index, state.clone()))));
+                let rows = &store.rows;
+                let frozen = store.applied.cut(|state| rows.freeze().map(|at| at.map(|index| (index, state.clone()))));
                 let Some((index, state)) = frozen? else { return Ok(()) };
                 assert_eq!(state.last.map(|last| last.index), Some(index.0), "frozen where it was applied");
                 state
             }
         };
-        let (rows, directories) = (self.rows.clone(), self.chosen());
-        if let Err(error) = self.blocking(move || rows.cut(&directories)).await {
+        let (rows, directories) = (store.rows.clone(), store.chosen());
+        if let Err(error) = store.blocking(move || rows.cut(&directories)).await {
             self.frozen = Some((now, state));
             return Err(error.into());
         }
-        let purge_up_to = self.mark(&state).await?;
+        let before = store.newest.get();
+        let checkpoints = before.as_ref().map_or(&[][..], |mark| &mark.checkpoints);
+        let plan = history::plan(checkpoints, &state, store.config.history);
+        let purge_up_to = plan.purge_up_to();
+        store.mark(&turn, &state, plan.checkpoints).await?;
         drop(turn);
+        store.flushed.notify_one();
         self.purge(purge_up_to).await;
         if let Some(last) = state.last {
             self.say_run(LogIndex(last.index)).await;
         }
-        let turn = self.turn.clone();
-        let turn = turn.lock().await;
-        // Runs that came from a leader meanwhile have a mark of their own.
-        if self.applied.replaced() == now && self.merge().await? {
-            let purge_up_to = self.mark(&state).await?;
-            drop(turn);
-            self.purge(purge_up_to).await;
-        }
-        self.mend().await;
+        store.mend().await;
         Ok(())
-    }
-
-    /// Says in the log what the runs are, and then removes what that replaces. Up to where the log may go.
-    async fn mark(&mut self, state: &AppliedState) -> Result<Option<Position>, KeepError> {
-        let set = self.rows.run_set();
-        assert_eq!(state.last.map(|last| last.index), Some(set.index().0), "a mark names the rows at its index");
-        let before = self.newest.get();
-        let checkpoints = before.as_ref().map_or(&[][..], |mark| &mark.checkpoints);
-        let plan = history::plan(checkpoints, state, self.config.history);
-        let purge_up_to = plan.purge_up_to();
-        let mark = Mark { run_set: set.encode().into(), applied: state.clone(), checkpoints: plan.checkpoints };
-        let record = LogRecord::Mark { payload: mark.to_bytes() };
-        let acknowledged = self.log.append(vec![record]).map_err(KeepError::Log)?;
-        acknowledged.await.map_err(KeepError::Log)?;
-        self.newest.set(Arc::new(mark));
-        self.retire(set).await;
-        Ok(purge_up_to)
     }
 
     async fn purge(&self, up_to: Option<Position>) {
@@ -246,75 +203,9 @@ impl Keeper {
         }
     }
 
-    /// Merges what is due. Whether there was anything.
-    async fn merge(&mut self) -> Result<bool, KeepError> {
-        let mut merged = false;
-        while let Some(plan) = merge_plan::plan(&self.rows.run_set(), &MergePolicy::default()) {
-            let mut merge = self.rows.begin_merge(plan, &self.chosen())?;
-            loop {
-                if self.stopping.is_cancelled() {
-                    return Err(KeepError::Closing);
-                }
-                let (back, progress) = self
-                    .blocking(move || {
-                        let progress = merge.step(MERGE_STEP_BYTES);
-                        (merge, progress)
-                    })
-                    .await;
-                merge = back;
-                if let MergeProgress::Done(_) = progress? {
-                    break;
-                }
-            }
-            merged = true;
-        }
-        Ok(merged)
-    }
-
-    /// Removes the files that neither the acknowledged set nor the present one names.
-    async fn retire(&mut self, acknowledged: RunSet) {
-        let (rows, directories) = (self.rows.clone(), self.directories.clone());
-        let retired: Retired = self.blocking(move || rows.retire(&acknowledged, &directories)).await;
-        if retired.removed > 0 {
-            tracing::debug!(removed = retired.removed, "runs that nothing names were removed");
-        }
-    }
-
-    /// Runs lie in other directories from now on: each is read back where it is, and copied to where it should be too.
-    async fn move_in(&mut self) {
-        let places = self.places.borrow_and_update().clone();
-        let turn = self.turn.clone();
-        let _turn = turn.lock().await;
-        self.directories.retain(|directory| places.directories.contains(directory));
-        let fresh = places.directories.into_iter().filter(|place| !self.directories.contains(place));
-        let fresh: Vec<PathBuf> = fresh.collect();
-        self.directories.extend(fresh);
-        let runs: Vec<_> = self.rows.run_set().runs().iter().map(|run| run.id).collect();
-        self.mend_these(runs).await;
-    }
-
-    /// Writes sound copies in place of those that were found damaged or missing.
-    async fn mend(&mut self) {
-        let mut damaged: Vec<_> = self.rows.take_damage().into_iter().map(|damage| damage.run).collect();
-        damaged.extend(self.rows.short_of(self.copies()));
-        damaged.sort_unstable();
-        damaged.dedup();
-        self.mend_these(damaged).await;
-    }
-
-    async fn mend_these(&mut self, runs: Vec<RunId>) {
-        for run in runs {
-            let (rows, directories) = (self.rows.clone(), self.chosen());
-            if let Err(error) = self.blocking(move || rows.mend(run, &directories)).await {
-                tracing::error!(%run, %error, "a run has fewer sound copies than it should");
-                self.pass_over(&error);
-            }
-        }
-    }
-
     /// Tells everyone that this voter's rows stand in runs up to an index: garbage before it can go.
     async fn say_run(&mut self, index: LogIndex) {
-        let report = Operation::ReportRun { voter: self.config.voter, index };
+        let report = Operation::ReportRun { voter: self.store.config.voter, index };
         loop {
             match self.proposer.without_session(std::slice::from_ref(&report)).await {
                 Ok(_) => return,
@@ -328,37 +219,10 @@ impl Keeper {
         }
     }
 
-    /// The directories that a run goes to: as many as it has copies.
-    fn chosen(&self) -> Vec<PathBuf> {
-        self.directories.iter().take(self.copies()).cloned().collect()
-    }
-
-    /// How many copies a run has.
-    fn copies(&self) -> usize {
-        self.places.borrow().copies
-    }
-
-    /// A directory that failed is chosen last from now on.
-    fn pass_over(&mut self, error: &RowsError) {
-        let path = match error {
-            RowsError::Write { path, .. } => path,
-            RowsError::ReadBack(bad) => &bad.path,
-            _ => return,
-        };
-        let failed = |directory: &PathBuf| path.starts_with(directory);
-        let (last, mut first): (Vec<_>, Vec<_>) = self.directories.drain(..).partition(failed);
-        first.extend(last);
-        self.directories = first;
-    }
-
-    async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        self.config.work.run(work).await
-    }
-
     async fn wait(&self, time: Duration) -> Result<(), KeepError> {
         tokio::select! {
             biased;
-            () = self.stopping.cancelled() => Err(KeepError::Closing),
+            () = self.store.stopping.cancelled() => Err(KeepError::Closing),
             () = tokio::time::sleep(time) => Ok(()),
         }
     }

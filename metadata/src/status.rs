@@ -45,8 +45,21 @@ pub struct MetadataStatus {
     pub astray: BTreeSet<u64>,
     /// Why no run could be cut the last time, if it could not.
     pub run_error: Option<String>,
+    /// Failed flushes and compactions.
+    pub maintenance: MaintenanceFailures,
     /// Why it has stopped, if it has.
     pub failure: Option<NodeFailure>,
+}
+
+/// Failures of the background work on this node's runs.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MaintenanceFailures {
+    /// Flushes that failed since the start.
+    pub flushes: u64,
+    /// Compactions that failed since the start.
+    pub compactions: u64,
+    /// The error of the last failed compaction, until compactions of any size work again.
+    pub compaction_error: Option<String>,
 }
 
 /// What a member is to the others.

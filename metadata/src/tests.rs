@@ -4,6 +4,7 @@ mod changes;
 mod chaos;
 mod clocks;
 mod cluster;
+mod compaction;
 mod crashes;
 mod elections;
 mod foresight;

@@ -18,7 +18,7 @@ use cairn_journal::files::real::RealFiles;
 use cairn_rows::overlay::Overlay;
 use cairn_rows::{
     CACHE_BYTES_DEFAULT, CUT_BYTES, MemoryOverlays, MergePolicy, MergeProgress, Overlays, Row, Rows, RowsOptions,
-    RunSet, SledOverlays, View, merge_plan,
+    RunSet, SledOverlays, View,
 };
 
 /// As the binary has it: the allocator makes a difference of a third.
@@ -224,7 +224,7 @@ fn time_rows(name: &str, overlays: &Arc<dyn Overlays>, directory: &Path, count: 
 
     rows.cut(&drives).expect("there is room");
     let policy = MergePolicy { width_min: 2, ..MergePolicy::default() };
-    while let Some(plan) = merge_plan::plan(&rows.run_set(), &policy) {
+    while let Some(plan) = rows.plan_merge(&policy) {
         let start = Instant::now();
         let mut merge = rows.begin_merge(plan.clone(), &drives).expect("the plan fits");
         let mut slowest = Duration::ZERO;

@@ -61,6 +61,12 @@ pub enum RowsError {
         /// What the system said.
         source: std::io::Error,
     },
+    /// The run would have a footer that the reader refuses. Nothing has changed; merge fewer runs.
+    #[error("the run's footer would exceed the limit of {limit} bytes")]
+    FooterTooLarge {
+        /// The longest footer that is read.
+        limit: u64,
+    },
     /// There are as many runs as a set can name. Merge first.
     #[error("there are {RUNS_MAX} runs; merge some first")]
     TooManyRuns,

@@ -61,6 +61,11 @@ impl Filter {
         whole.then_some(Self { lines })
     }
 
+    /// Its length in a footer.
+    pub fn bytes(&self) -> usize {
+        self.lines.len()
+    }
+
     /// Whether a key may have been added.
     pub fn may_contain(&self, key: KeyHash) -> bool {
         let line = key.line(self.lines.len() / LINE_BYTES) * LINE_BYTES;
@@ -77,9 +82,13 @@ pub struct FilterBuilder {
 impl FilterBuilder {
     /// Room for so many keys.
     pub fn for_keys(keys: u64) -> Self {
+        Self { lines: vec![0; Self::bytes_for(keys)] }
+    }
+
+    /// The length of a filter for this many keys.
+    pub fn bytes_for(keys: u64) -> usize {
         let bits = keys.saturating_mul(BITS_PER_KEY as u64);
-        let bytes = usize::try_from(bits / 8).unwrap_or(usize::MAX).clamp(1, FILTER_BYTES_MAX);
-        Self { lines: vec![0; bytes.next_multiple_of(LINE_BYTES)] }
+        usize::try_from(bits / 8).unwrap_or(usize::MAX).clamp(1, FILTER_BYTES_MAX).next_multiple_of(LINE_BYTES)
     }
 
     /// Adds a key.

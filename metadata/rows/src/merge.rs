@@ -1,6 +1,7 @@
 //! Carrying a merge out, in steps whose length the caller chooses. Neither readers nor the writer notice until the merged
 //! run takes the place of those that it was made from.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,9 +9,10 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use crate::error::RowsError;
-use crate::merge_plan::{MergePlan, check};
+use crate::filter::FilterBuilder;
+use crate::merge_plan::{MergePlan, MergePolicy, check, plan};
 use crate::merged::{Merged, Source};
-use crate::rows::{Building, Rows, Shared};
+use crate::rows::{Building, Rows, Shared, run_set_of};
 use crate::run::build::{ReadBack, RunBuilder};
 use crate::run::cursor::{Reading, RunCursor};
 use crate::run::format::Header;
@@ -62,6 +64,17 @@ pub struct Merge {
 }
 
 impl Rows {
+    /// The merge that is due, if one is. Its footer is estimated from those of the runs that it merges.
+    pub fn plan_merge(&self, policy: &MergePolicy) -> Option<MergePlan> {
+        let levels = self.shared.levels();
+        let index_bytes: BTreeMap<_, _> =
+            levels.runs.iter().map(|run| (run.name().id, run.footer().index_bytes())).collect();
+        plan(&run_set_of(&levels.runs), policy, |inputs| {
+            let filter_bytes = FilterBuilder::bytes_for(inputs.iter().map(|run| run.entries).sum());
+            (filter_bytes + inputs.iter().map(|run| index_bytes[&run.id]).sum::<usize>()) as u64
+        })
+    }
+
     /// Begins a merge, into as many copies as there are directories. Only one is under way at a time.
     pub fn begin_merge(&self, plan: MergePlan, directories: &[PathBuf]) -> Result<Merge, RowsError> {
         if self.shared.merging.swap(true, Ordering::SeqCst) {

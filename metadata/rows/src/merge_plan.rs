@@ -3,10 +3,16 @@
 //! Runs of a like size are merged once there are some of them, so that a row is written again a number of times that grows
 //! with the logarithm of all rows. Only neighbours are merged, because a newer run's rows hide an older one's. What a row's
 //! removal hides can be forgotten only where nothing older is left: in a merge that includes the oldest run.
+//!
+//! Only merges that fit the size limits are planned. When the preferred merge is too large, a smaller one takes its place.
 
 use cairn_core::LogIndex;
 
-use crate::run_set::{RunId, RunRef, RunSet};
+use crate::run::format::FOOTER_BYTES_MAX;
+use crate::run_set::{RUNS_MAX, RunId, RunRef, RunSet};
+
+/// Above this many runs, any neighbours that fit are merged. The rest of [`RUNS_MAX`] is left for flushes.
+const RUNS_CROWDED: usize = RUNS_MAX - 8;
 
 /// When to merge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,11 +21,16 @@ pub struct MergePolicy {
     pub width_min: usize,
     /// Beyond so many runs, neighbours are merged whatever their sizes. A walk through rows asks each of them.
     pub runs_max: usize,
+    /// The most bytes that one merge reads.
+    pub input_bytes_max: u64,
+    /// The longest footer that a merge may be expected to produce.
+    pub footer_bytes_max: u64,
 }
 
 impl Default for MergePolicy {
     fn default() -> Self {
-        Self { width_min: 4, runs_max: 12 }
+        // The footer is an estimate: interleaving runs can lengthen the separators in the block index.
+        Self { width_min: 4, runs_max: 12, input_bytes_max: u64::MAX, footer_bytes_max: FOOTER_BYTES_MAX / 8 * 7 }
     }
 }
 
@@ -69,22 +80,27 @@ fn describe(runs: &[RunRef], start: usize, width: usize) -> MergePlan {
     }
 }
 
-/// The merge that is due, if one is.
-pub fn plan(set: &RunSet, policy: &MergePolicy) -> Option<MergePlan> {
+/// The merge that is due, if one is. `footer_bytes` estimates the footer of a merge of the given runs.
+pub fn plan(set: &RunSet, policy: &MergePolicy, footer_bytes: impl Fn(&[RunRef]) -> u64) -> Option<MergePlan> {
     assert!(policy.width_min >= 2, "a merge has at least two runs");
     assert!(policy.runs_max >= 1, "some runs remain");
     let runs = set.runs();
     let bytes = |run: &RunRef| run.file_bytes;
+    let total = |inputs: &[RunRef]| inputs.iter().map(bytes).sum::<u64>();
+    let fits =
+        |inputs: &[RunRef]| total(inputs) <= policy.input_bytes_max && footer_bytes(inputs) <= policy.footer_bytes_max;
     // What is newer has grown as large as what is oldest: merge all, and so get rid of what was removed and replaced.
     let newer: u64 = runs.iter().rev().skip(1).map(bytes).sum();
-    if runs.len() >= policy.width_min && runs.last().is_some_and(|oldest| newer >= oldest.file_bytes) {
+    if runs.len() >= policy.width_min && runs.last().is_some_and(|oldest| newer >= oldest.file_bytes) && fits(runs) {
         return Some(describe(runs, 0, runs.len()));
     }
     // Neighbours of which none is larger than all the newer ones in the group together.
     for start in 0..runs.len() {
         let mut sum = bytes(&runs[start]);
         let mut width = 1;
-        while let Some(next) = runs.get(start + width).filter(|next| next.file_bytes <= sum) {
+        while let Some(next) = runs.get(start + width).filter(|next| next.file_bytes <= sum)
+            && fits(&runs[start..=start + width])
+        {
             sum += bytes(next);
             width += 1;
         }
@@ -92,11 +108,15 @@ pub fn plan(set: &RunSet, policy: &MergePolicy) -> Option<MergePlan> {
             return Some(describe(runs, start, width));
         }
     }
-    // Too many all the same: the cheapest neighbours that bring the number down.
-    let width = (runs.len() + 1).checked_sub(policy.runs_max).filter(|&width| width >= 2)?;
-    let cheapest =
-        (0..=runs.len() - width).min_by_key(|&start| runs[start..start + width].iter().map(bytes).sum::<u64>());
-    cheapest.map(|start| describe(runs, start, width))
+    // A run that is too large to merge with one of its own size does not count against `runs_max`. Otherwise, once there
+    // are that many of them, every flush would rewrite one.
+    let full_sized = runs.iter().filter(|run| !fits(&[**run, **run])).count();
+    let runs_max = (policy.runs_max + full_sized).min(RUNS_CROWDED);
+    // Too many all the same: the cheapest neighbours that bring the number down, as far as the limits allow.
+    (2..=(runs.len() + 1).saturating_sub(runs_max)).rev().find_map(|width| {
+        let fitting = runs.windows(width).enumerate().filter(|(_, inputs)| fits(inputs));
+        fitting.min_by_key(|(_, inputs)| total(inputs)).map(|(start, _)| describe(runs, start, width))
+    })
 }
 
 /// Whether a plan fits a set: checked again before it is carried out, because a plan is only data.
@@ -140,8 +160,17 @@ mod tests {
         RunSet::new(LogIndex(count), sizes.iter().enumerate().map(run).collect()).unwrap()
     }
 
+    /// Plans with footers that are a tenth of their runs.
+    fn plan(set: &RunSet, policy: &MergePolicy) -> Option<MergePlan> {
+        super::plan(set, policy, |inputs| inputs.iter().map(|run| run.file_bytes).sum::<u64>() / 10)
+    }
+
     fn places(sizes: &[u64]) -> Option<(Vec<u64>, bool)> {
-        let plan = plan(&set(sizes), &MergePolicy::default())?;
+        places_with(sizes, &MergePolicy::default())
+    }
+
+    fn places_with(sizes: &[u64], policy: &MergePolicy) -> Option<(Vec<u64>, bool)> {
+        let plan = plan(&set(sizes), policy)?;
         Some((plan.inputs.iter().map(|id| id.0 - 100).collect(), plan.drops_removals))
     }
 
@@ -164,6 +193,26 @@ mod tests {
     }
 
     #[test]
+    fn oversized_merges_give_way_to_smaller_ones() {
+        let sizes = [10, 10, 10, 10, 1000, 1000];
+        assert_eq!(places(&sizes), Some((vec![0, 1, 2, 3, 4, 5], true)));
+        let by_input = MergePolicy { input_bytes_max: 1500, ..MergePolicy::default() };
+        let by_footer = MergePolicy { footer_bytes_max: 150, ..MergePolicy::default() };
+        for policy in [by_input, by_footer] {
+            assert_eq!(places_with(&sizes, &policy), Some((vec![0, 1, 2, 3], false)));
+            assert_eq!(places_with(&[1000; 20], &policy), None);
+        }
+    }
+
+    #[test]
+    fn full_sized_runs_are_rewritten_only_when_the_set_is_nearly_full() {
+        let policy = MergePolicy { input_bytes_max: 1500, ..MergePolicy::default() };
+        let behind_a_flush = |count| [vec![10], vec![1000; count]].concat();
+        assert_eq!(places_with(&behind_a_flush(20), &policy), None);
+        assert_eq!(places_with(&behind_a_flush(RUNS_MAX - 1), &policy), Some((vec![0, 1], false)));
+    }
+
+    #[test]
     fn a_plan_is_checked_against_the_set() {
         let all = set(&[64, 64, 64, 64, 900]);
         let good = plan(&all, &MergePolicy::default()).unwrap();
@@ -182,6 +231,16 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_full_set_shrinks_whenever_two_neighbours_fit(
+            sizes in prop::collection::vec(1u64..5000, RUNS_MAX),
+            input_bytes_max in 1u64..20_000,
+        ) {
+            let planned = plan(&set(&sizes), &MergePolicy { input_bytes_max, ..MergePolicy::default() });
+            prop_assert_eq!(planned.is_some(), sizes.windows(2).any(|pair| pair[0] + pair[1] <= input_bytes_max));
+            prop_assert!(planned.is_none_or(|planned| planned.input_bytes <= input_bytes_max));
+        }
+
         #[test]
         fn plans_fit_and_merging_comes_to_rest(sizes in prop::collection::vec(1u64..5000, 0..40)) {
             let mut sizes = sizes;

@@ -107,7 +107,9 @@ pub(crate) struct Installer {
     pub(crate) applied: Arc<Applied>,
     pub(crate) log: cairn_oplog::OpLog,
     pub(crate) newest: NewestMark,
-    /// Held while runs are cut, merged or installed, and until the log has acknowledged the mark.
+    /// Held during a compaction or an installation. Taken before the turn.
+    pub(crate) compacting: Arc<Mutex<()>>,
+    /// Held while runs are cut or installed, and until the log has acknowledged the mark.
     pub(crate) turn: Arc<Mutex<()>>,
 }
 
@@ -116,6 +118,7 @@ impl Installer {
     /// finds either the old rows or the new ones, and the files of both are there, because what no mark names any more is
     /// removed later.
     pub(super) async fn install(&self, mark: Mark) -> Result<(), NodeFailure> {
+        let _compacting = self.compacting.lock().await;
         let _turn = self.turn.lock().await;
         let last = mark.applied.last.expect("an offer was checked to have an index");
         let failed =

@@ -19,8 +19,8 @@ use cairn_journal::files::{File, Files};
 use super::block::{BLOCK_BYTES_TARGET, Block, BlockBuilder};
 use super::copies::Copy;
 use super::format::{
-    Footer, FooterBuilder, HEADER_BYTES, Header, RunRefusal, TRAILER_BYTES, Trailer, block_checksum, block_hash,
-    run_hash, separator,
+    FOOTER_BYTES_MAX, Footer, FooterBuilder, HEADER_BYTES, Header, RunRefusal, TRAILER_BYTES, Trailer, block_checksum,
+    block_hash, run_hash, separator,
 };
 use super::reader::{Run, check_copy};
 use crate::bounds::assert_row;
@@ -53,6 +53,8 @@ pub struct RunBuilder {
     separator: Vec<u8>,
     footer: FooterBuilder,
     filter: FilterBuilder,
+    /// What the reader's limit on the footer leaves for the block index, beside the filter.
+    index_bytes_max: u64,
     pending: Vec<Bytes>,
     pending_bytes: usize,
     written_bytes: u64,
@@ -95,6 +97,7 @@ impl RunBuilder {
             separator: Vec::new(),
             footer: FooterBuilder::default(),
             filter: FilterBuilder::for_keys(keys_max),
+            index_bytes_max: FOOTER_BYTES_MAX - FilterBuilder::bytes_for(keys_max) as u64,
             pending_bytes: head.len(),
             pending: vec![head],
             written_bytes: 0,
@@ -128,6 +131,9 @@ impl RunBuilder {
     fn close_block(&mut self) -> Result<(), RowsError> {
         let block = self.block.finish();
         self.footer.add_block(&block, &self.separator);
+        if self.footer.index_bytes() as u64 > self.index_bytes_max {
+            return Err(RowsError::FooterTooLarge { limit: FOOTER_BYTES_MAX });
+        }
         self.push(block);
         if self.pending_bytes >= WRITE_BYTES {
             self.write()?;
@@ -311,4 +317,28 @@ pub fn copy_run(files: &dyn Files, directory: &Path, path: &Path, run: &Run) -> 
     files.sync_dir(directory).map_err(|source| RowsError::Write { path: directory.to_owned(), source })?;
     ReadBack::new(*run.name(), vec![copy.clone()]).step(u64::MAX)?;
     Ok(copy)
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::LogIndex;
+    use cairn_journal::files::faulty::{FaultPlan, FaultyFiles};
+
+    use super::*;
+    use crate::run_set::RunId;
+
+    #[test]
+    fn builder_stops_before_the_footer_exceeds_its_limit() {
+        let (files, directory) = (FaultyFiles::new(1, FaultPlan::default()).shared(), PathBuf::from("/runs"));
+        files.create_dir_all(&directory).unwrap();
+        let header = Header { id: RunId(1), after: LogIndex(0), index: LogIndex(1) };
+        let mut builder = RunBuilder::create(files, &[directory], header, 1000).unwrap();
+        assert_eq!(builder.index_bytes_max + FilterBuilder::bytes_for(1000) as u64, FOOTER_BYTES_MAX);
+        // Room for the index entries of two blocks; each row fills one.
+        builder.index_bytes_max = 100;
+        let value = Bytes::from(vec![0; BLOCK_BYTES_TARGET]);
+        builder.add(b"a", Some(&value)).unwrap();
+        builder.add(b"b", Some(&value)).unwrap();
+        assert!(matches!(builder.add(b"c", Some(&value)), Err(RowsError::FooterTooLarge { .. })));
+    }
 }

@@ -222,6 +222,11 @@ impl FooterBuilder {
         self.blocks += 1;
     }
 
+    /// The length of the footer so far, without its filter.
+    pub fn index_bytes(&self) -> usize {
+        FOOTER_FIXED_BYTES + self.table.len()
+    }
+
     /// The footer's bytes.
     pub fn finish(self, entries: u64, removals: u64, filter: &[u8]) -> Vec<u8> {
         let mut footer = Vec::with_capacity(FOOTER_FIXED_BYTES + self.table.len() + filter.len());
@@ -302,6 +307,11 @@ impl Footer {
     /// The bytes that it was decoded from.
     pub fn bytes(&self) -> Bytes {
         self.bytes.clone()
+    }
+
+    /// Its length without the filter.
+    pub fn index_bytes(&self) -> usize {
+        self.bytes.len() - self.filter.bytes()
     }
 
     /// How much memory it takes.

@@ -1,0 +1,121 @@
+//! The compaction task: merges runs at the start, after each flush, and when a backoff expires. It needs neither a flush nor
+//! a quorum, so it also recovers a node that restarts with a full run set.
+
+use std::sync::Arc;
+
+use cairn_core::follow::Receiver;
+use cairn_rows::{MergePlan, MergePolicy, MergeProgress};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use super::backoff::Backoff;
+use super::{KeepError, RunStore};
+use crate::config::RunPlaces;
+
+/// How much of a merge is done at a time, so that closing the node does not wait for all of it.
+const MERGE_STEP_BYTES: u64 = 4 << 20;
+
+/// Compacts runs, and moves them when drives are added or removed. One task does both, so that a compaction into the old
+/// directories cannot finish after the move.
+pub(crate) struct Compactor {
+    store: Arc<RunStore>,
+    places: Receiver<RunPlaces>,
+    /// Held during a compaction: a leader's runs are not installed meanwhile. Taken before the turn.
+    compacting: Arc<Mutex<()>>,
+    backoff: Backoff,
+}
+
+impl Compactor {
+    pub(crate) fn new(store: Arc<RunStore>, places: Receiver<RunPlaces>, compacting: Arc<Mutex<()>>) -> Self {
+        Self { store, places, compacting, backoff: Backoff::default() }
+    }
+
+    /// Runs until the node is closed or fails.
+    pub(crate) async fn run(mut self) {
+        loop {
+            match self.step().await {
+                Ok(()) => {}
+                Err(KeepError::Again(error) | KeepError::Rows(error)) => return self.store.fail(&error),
+                Err(KeepError::Closing) => return,
+            }
+        }
+    }
+
+    /// Attempts one compaction if one is due, and waits for a reason to plan again.
+    async fn step(&mut self) -> Result<(), KeepError> {
+        let attempted = self.attempt().await?;
+        let wake_at = self.backoff.next_expiry();
+        tokio::select! {
+            biased;
+            () = self.store.stopping.cancelled() => Err(KeepError::Closing),
+            changed = self.places.changed() => match changed {
+                Ok(()) => self.store.move_in().await,
+                Err(_) => Err(KeepError::Closing),
+            },
+            () = std::future::ready(()), if attempted => Ok(()),
+            () = self.store.flushed.notified() => Ok(()),
+            () = tokio::time::sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => Ok(()),
+        }
+    }
+
+    /// Returns whether a compaction was due. A failure that can be retried is handled here.
+    async fn attempt(&mut self) -> Result<bool, KeepError> {
+        let (store, compacting) = (self.store.clone(), self.compacting.clone());
+        let _compacting = compacting.lock().await;
+        let began = Instant::now();
+        let limit = self.backoff.limit(began);
+        let policy = MergePolicy { input_bytes_max: limit.unwrap_or(u64::MAX), ..MergePolicy::default() };
+        let plan = store.rows.plan_merge(&policy);
+        if let Some(plan) = &plan {
+            match self.compact(plan.clone()).await {
+                Ok(()) => {}
+                Err(KeepError::Again(error)) => {
+                    let delay = self.backoff.failed(plan.input_bytes, began, Instant::now());
+                    tracing::error!(
+                        %error,
+                        input_runs = plan.inputs.len(),
+                        input_bytes = plan.input_bytes,
+                        runs = store.rows.stats().runs,
+                        retry_in = ?delay,
+                        "metadata compaction failed; trying smaller ones until it is retried"
+                    );
+                    store.report.failures().compactions += 1;
+                    store.report.failures().compaction_error = Some(error.to_string());
+                    store.clean_up_after(&error).await?;
+                    return Ok(true);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        if limit.is_none() && store.report.failures().compaction_error.take().is_some() {
+            tracing::info!("metadata compaction has recovered");
+            self.backoff = Backoff::default();
+        }
+        Ok(plan.is_some())
+    }
+
+    async fn compact(&self, plan: MergePlan) -> Result<(), KeepError> {
+        let store = &self.store;
+        let (rows, directories) = (store.rows.clone(), store.chosen());
+        let mut merge = store.blocking(move || rows.begin_merge(plan, &directories)).await?;
+        loop {
+            if store.stopping.is_cancelled() {
+                return Err(KeepError::Closing);
+            }
+            let step = move || {
+                let progress = merge.step(MERGE_STEP_BYTES);
+                (merge, progress)
+            };
+            let progress;
+            (merge, progress) = store.blocking(step).await;
+            if let MergeProgress::Done(_) = progress? {
+                break;
+            }
+        }
+        drop(merge);
+        // With the turn, no flush is between its run and its mark: the newest mark is at the index of the current set.
+        let turn = store.take_turn().await?;
+        let newest = store.newest.get().expect("runs are named by a mark");
+        store.mark(&turn, &newest.applied, newest.checkpoints.clone()).await
+    }
+}

@@ -1,0 +1,150 @@
+//! What flushes and compactions share: the directories of the runs, marks in the log, and the removal of unused files.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use cairn_core::follow::Receiver;
+use cairn_oplog::{LogRecord, OpLog};
+use cairn_rows::{Rows, RowsError, RunId, RunSet};
+use tokio::sync::{Mutex as TurnMutex, MutexGuard as Turn, Notify};
+use tokio_util::sync::CancellationToken;
+
+use super::{KeepError, KeeperReport};
+use crate::applied::Applied;
+use crate::config::{NodeConfig, RunPlaces};
+use crate::error::NodeFailure;
+use crate::failure::Failure;
+use crate::raft::{AppliedState, Checkpoint, Kept, Mark, NewestMark};
+
+/// The runs of one node.
+pub(crate) struct RunStore {
+    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) rows: Rows,
+    pub(crate) applied: Arc<Applied>,
+    pub(crate) log: OpLog,
+    pub(crate) newest: NewestMark,
+    pub(crate) failure: Failure,
+    pub(crate) report: Arc<KeeperReport>,
+    pub(crate) stopping: CancellationToken,
+    /// The directories, in the order in which they are chosen: one that failed goes to the end.
+    pub(crate) directories: Mutex<Vec<PathBuf>>,
+    /// Where runs should lie, when drives come and go.
+    pub(crate) places: Receiver<RunPlaces>,
+    /// Held from the start of a flush or an installation until the log has acknowledged its mark, and while a compaction
+    /// is marked. Never while Raft is waited for, which may wait for this.
+    pub(crate) turn: Arc<TurnMutex<()>>,
+    /// Wakes the compactor after a flush.
+    pub(crate) flushed: Notify,
+}
+
+impl RunStore {
+    /// Takes the turn. Refuses once the node has failed: it is then unknown which mark the log holds.
+    pub(super) async fn take_turn(&self) -> Result<Turn<'_, ()>, KeepError> {
+        let turn = self.turn.lock().await;
+        if self.failure.has_happened() { Err(KeepError::Closing) } else { Ok(turn) }
+    }
+
+    /// Records the current run set in the log, and then removes the files that it replaces.
+    pub(super) async fn mark(
+        &self,
+        _turn: &Turn<'_, ()>,
+        state: &AppliedState,
+        checkpoints: Vec<Checkpoint>,
+    ) -> Result<(), KeepError> {
+        let set = self.rows.run_set();
+        assert_eq!(state.last.map(|last| last.index), Some(set.index().0), "a mark names the rows at its index");
+        let mark = Mark { run_set: set.encode().into(), applied: state.clone(), checkpoints };
+        let record = LogRecord::Mark { payload: mark.to_bytes() };
+        if let Err(error) = async { self.log.append(vec![record])?.await }.await {
+            // Before the turn is released, so that the other task removes nothing that this mark may name.
+            self.failure.fail(NodeFailure::Log(error.to_string()));
+            return Err(KeepError::Closing);
+        }
+        self.newest.set(Arc::new(mark));
+        self.retire(set).await;
+        Ok(())
+    }
+
+    /// After a failed flush or compaction: chooses its directory last from now on, and frees the space of its files.
+    pub(super) async fn clean_up_after(&self, error: &RowsError) -> Result<(), KeepError> {
+        self.pass_over(error);
+        self.remove_unused().await
+    }
+
+    /// Removes the files that neither the newest mark nor the current set names.
+    pub(super) async fn remove_unused(&self) -> Result<(), KeepError> {
+        let _turn = self.take_turn().await?;
+        let decode = |mark: Arc<Mark>| RunSet::decode(&mark.run_set).expect("the newest mark's runs were opened");
+        self.retire(self.newest.get().map_or_else(RunSet::empty, decode)).await;
+        Ok(())
+    }
+
+    async fn retire(&self, acknowledged: RunSet) {
+        let (rows, directories) = (self.rows.clone(), self.directories().0.clone());
+        let retired = self.blocking(move || rows.retire(&acknowledged, &directories)).await;
+        if retired.removed > 0 {
+            tracing::debug!(removed = retired.removed, "runs that nothing names were removed");
+        }
+    }
+
+    /// Runs lie in other directories from now on: each is read back where it is, and copied to where it should be too.
+    pub(super) async fn move_in(&self) -> Result<(), KeepError> {
+        let _turn = self.take_turn().await?;
+        self.mend_these(self.rows.run_set().runs().iter().map(|run| run.id).collect()).await;
+        Ok(())
+    }
+
+    /// Writes sound copies in place of those that were found damaged or missing.
+    pub(super) async fn mend(&self) {
+        let mut damaged: Vec<_> = self.rows.take_damage().into_iter().map(|damage| damage.run).collect();
+        damaged.extend(self.rows.short_of(self.directories().1));
+        damaged.sort_unstable();
+        damaged.dedup();
+        self.mend_these(damaged).await;
+    }
+
+    async fn mend_these(&self, runs: Vec<RunId>) {
+        for run in runs {
+            let (rows, directories) = (self.rows.clone(), self.chosen());
+            if let Err(error) = self.blocking(move || rows.mend(run, &directories)).await {
+                tracing::error!(%run, %error, "a run has fewer sound copies than it should");
+                self.pass_over(&error);
+            }
+        }
+    }
+
+    /// The directories of the node's current drives in order of preference, and the number of copies of a run.
+    fn directories(&self) -> (MutexGuard<'_, Vec<PathBuf>>, usize) {
+        let places = self.places.borrow().clone();
+        let mut directories = self.directories.lock().unwrap_or_else(PoisonError::into_inner);
+        directories.retain(|directory| places.directories.contains(directory));
+        let fresh: Vec<_> = places.directories.into_iter().filter(|place| !directories.contains(place)).collect();
+        directories.extend(fresh);
+        (directories, places.copies)
+    }
+
+    /// The directories that a run goes to: as many as it has copies.
+    pub(super) fn chosen(&self) -> Vec<PathBuf> {
+        let (directories, copies) = self.directories();
+        directories.iter().take(copies).cloned().collect()
+    }
+
+    /// A directory that failed is chosen last from now on.
+    fn pass_over(&self, error: &RowsError) {
+        let path = match error {
+            RowsError::Write { path, .. } => path,
+            RowsError::ReadBack(bad) => &bad.path,
+            _ => return,
+        };
+        self.directories().0.sort_by_key(|directory| path.starts_with(directory));
+    }
+
+    /// Stops the node because its rows cannot be trusted.
+    pub(super) fn fail(&self, error: &RowsError) {
+        self.failure.fail(NodeFailure::Rows { index: self.applied.index().0, reason: error.to_string() });
+    }
+
+    pub(super) async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        self.config.work.run(work).await
+    }
+}
