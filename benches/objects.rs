@@ -6,8 +6,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn::ask::signature::{self, Request};
+use cairn::assembly::root_key::RootKeySources;
 use cairn::assembly::{Assembly, Parts};
 use cairn::dev::directories;
+use cairn::node::cluster_file::ClusterFile;
 use cairn_core::Clock;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
@@ -34,9 +36,18 @@ async fn start(dir: &Path) -> Assembly {
         shell: Shell::Thread,
         history: cairn::history::History::default(),
     };
-    Assembly::start(parts, dir, &plan, None, RepairConfig::default(), GatewayConfig::default())
-        .await
-        .expect("a sound disk")
+    let cluster = ClusterFile::draw(&SystemEntropy);
+    Assembly::start(
+        parts,
+        dir,
+        &plan,
+        &cluster,
+        RootKeySources::default(),
+        RepairConfig::default(),
+        GatewayConfig::default(),
+    )
+    .await
+    .expect("a sound disk")
 }
 
 async fn send(assembly: &Assembly, clock: &dyn Clock, method: &str, path: &str, body: Bytes) -> usize {

@@ -57,6 +57,8 @@ pub struct Admin {
     pub drives: Arc<Drives>,
     /// Those of this process.
     pub own: Arc<OwnDrives>,
+    /// Decrypts access keys, to report those for which that fails.
+    pub sealer: cairn_gateway::SecretSealer,
     /// Takes drives in, where this process stores data.
     pub newcomers: Option<Arc<Newcomers>>,
     /// What the repair daemon found and did.
@@ -250,6 +252,7 @@ impl Admin {
             wall: self.clock.wall(),
         };
         let mut status = status::gather(&view, &sources).map_err(|error| error.to_string())?;
+        status.undecryptable_access_keys = self.sealer.count_undecryptable(&view).map_err(|error| error.to_string())?;
         if let Some(covered) = self.client.covered() {
             status.fully_redundant = false;
             status.reasons.insert(0, covered.to_string());
@@ -279,6 +282,7 @@ impl AdminApi for Admin {
                 Ok(mut status) => {
                     let (outlook, own) = (self.outlook.as_ref(), self.certificates.ends());
                     status.advice = expiry::advise(outlook, own, &status.nodes, self.clock.wall()).await;
+                    status.advice.extend(doctor::secrets::undecryptable_keys_advice(status.undecryptable_access_keys));
                     json(StatusCode::OK, &status)
                 }
                 Err(error) => json(StatusCode::SERVICE_UNAVAILABLE, &Failure { error }),

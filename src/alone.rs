@@ -12,7 +12,7 @@ use crate::again::{self, Ended, Failed};
 use crate::ask::target::{RunningNode, nodes_path, read_nodes, write_nodes};
 use crate::assembly::Assembly;
 use crate::credentials::Credentials;
-use crate::{metrics, say, tls};
+use crate::{key_files, metrics, say, tls};
 
 /// Why a process cannot take its place, beside what its parts say.
 #[derive(Debug, thiserror::Error)]
@@ -83,8 +83,7 @@ impl Place {
 
     /// Makes its directory, for its owner alone.
     pub fn make_directory(&self) -> Result<(), PlaceError> {
-        use std::os::unix::fs::DirBuilderExt;
-        let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.state);
+        let made = key_files::create_directory(&self.state, 0o700);
         made.map_err(|source| PlaceError::Directory { path: self.state.clone(), source })
     }
 }

@@ -33,7 +33,7 @@ use std::time::Duration;
 use cairn_cluster::Standing;
 use cairn_core::{Clock, Drives, Entropy, Geometry, NodeId};
 use cairn_erasure::CodingPool;
-use cairn_gateway::{Gateway, GatewayConfig, Surroundings};
+use cairn_gateway::{Gateway, GatewayConfig, SecretSealer, Surroundings};
 use cairn_journal::{Files, Shell};
 use cairn_machine::rows::session::SessionKind;
 use cairn_metadata::{Client, MemberStatus, MetadataNode, NodeFailure};
@@ -53,13 +53,15 @@ use self::left_behind::LeftBehind;
 use self::log_drives::LogDrives;
 use self::newcomers::Newcomers;
 use self::own_drives::OwnDrives;
-use self::root_key::Founding;
+use self::root_key::RootKeySources;
 use self::topology::Absent;
 use crate::admin::{Admin, Outlook};
 use crate::credentials::Credentials;
 use crate::dev::directories::Plan;
+use crate::doctor::secrets;
 use crate::history::History;
 use crate::metrics::Metrics;
+use crate::node::cluster_file::ClusterFile;
 use crate::ties::Ties;
 use crate::ties::enlistment::Question;
 use crate::ties::waiting::OtherNodes;
@@ -185,24 +187,26 @@ impl Assembly {
         parts: Parts,
         dir: &'a Path,
         plan: &'a Plan,
-        demanded: Option<Credentials>,
+        cluster: &'a ClusterFile,
+        root_key: RootKeySources,
         repair: RepairConfig,
         gateway: GatewayConfig,
     ) -> BoxFuture<'a, anyhow::Result<Self>> {
-        Box::pin(Self::start_alone(parts, dir, plan, demanded, repair, gateway))
+        Box::pin(Self::start_alone(parts, dir, plan, cluster, root_key, repair, gateway))
     }
 
     async fn start_alone(
         parts: Parts,
         dir: &Path,
         plan: &Plan,
-        demanded: Option<Credentials>,
+        cluster: &ClusterFile,
+        root_key: RootKeySources,
         repair: RepairConfig,
         gateway: GatewayConfig,
     ) -> anyhow::Result<Self> {
-        let rooms = Rooms::open(&parts, dir, plan)?;
+        let rooms = Rooms::open(&parts, dir, plan, cluster)?;
         let beginning = Beginning { formed: plan.formed, absent: Absent::WrittenOff, orders: Orders::default() };
-        Self::alone(parts, rooms, beginning, demanded, repair, gateway).await
+        Self::alone(parts, rooms, beginning, root_key, repair, gateway).await
     }
 
     /// Starts every role of a process that is alone, on directories that are open.
@@ -210,13 +214,16 @@ impl Assembly {
         parts: Parts,
         rooms: Rooms,
         beginning: Beginning,
-        demanded: Option<Credentials>,
+        root_key: RootKeySources,
         repair: RepairConfig,
         gateway: GatewayConfig,
     ) -> anyhow::Result<Self> {
         let seat = Seat::alone(&rooms, beginning.formed);
         let core = Core::start(&parts, &rooms, seat, beginning.orders.clone()).await?;
-        let credentials = root_key::settle(&parts, &core, &rooms, demanded, Founding::default()).await?;
+        // No other node could set a root key. A new cluster does not inherit the key of an earlier one.
+        let saved = root_key.saved.filter(|_| beginning.formed).unwrap_or_else(|| Credentials::draw(&*parts.entropy));
+        let root_key = RootKeySources { demanded: root_key.demanded, saved: Some(saved) };
+        let credentials = root_key::settle(&parts, &core, &rooms, root_key, String::new()).await?;
         let client = core.node.client(SessionKind::Gateway).await?;
         let changes = topology::settle(&client, &rooms, &beginning).await?;
         rooms.mark_formed()?;
@@ -295,6 +302,8 @@ impl Assembly {
         });
         let certificates =
             Certificates { s3: gateway.tls.clone(), nodes: outlook.as_ref().map(|outlook| outlook.pool.clone()) };
+        let sealer = SecretSealer::new(rooms.secret().expose());
+        notices.extend(secrets::undecryptable_keys_advice(sealer.count_undecryptable(&client.read_stale())?));
         let admin = Arc::new(Admin {
             certificates: certificates.clone(),
             newcomers,
@@ -308,6 +317,7 @@ impl Assembly {
             damage,
             clock: parts.clock.clone(),
             audits: Default::default(),
+            sealer,
             outlook,
         });
         if let Some(ties) = &ties {

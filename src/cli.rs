@@ -69,7 +69,7 @@ pub enum Command {
     /// Writes cluster.json, node.toml and credentials.json, the root key: that of CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY, or
     /// one that is drawn. With --from-server the drives are those of a machine that ran alone, and everything on them stays.
     #[command(
-        after_help = "Examples:\n  cairn init /srv/disk-1 /srv/disk-2 --listen 10.0.0.1:7000\n  cairn init /srv/disk-* --listen 10.0.0.1:7000 --zone rack-1 --run    # and run it\n  cairn init --from-server /srv/disk-1 /srv/disk-2 /srv/disk-3 --listen 10.0.0.1:7000"
+        after_help = "Examples:\n  cairn init /srv/disk-1 /srv/disk-2 --listen 10.0.0.1:7000\n  cairn init /srv/disk-* --listen 10.0.0.1:7000 --zone rack-1 --run    # and run it\n  cairn init --from-server /srv/disk-1 /srv/disk-2 /srv/disk-3 --listen 10.0.0.1:7000\n  cairn init --recover /srv/disk-1 /srv/disk-2 --listen 10.0.0.1:7000    # all nodes lost their files"
     )]
     Init(InitArgs),
     /// Make this machine a node of a cluster that exists.
@@ -334,8 +334,8 @@ pub struct ServerArgs {
     /// Where metrics are told to Prometheus, without a signature: /metrics, /health/live, /health/ready. Nowhere unless said.
     #[arg(long, value_name = "HOST:PORT", env = "CAIRN_METRICS", value_parser = parse_listen)]
     pub metrics: Option<SocketAddr>,
-    /// Where the root key and the address are told to commands on this machine [default: /var/lib/cairn]. Nothing in it is
-    /// precious: all of it can be made again from the drives.
+    /// Directory for the key files and the server's address, on no data drive [default: /var/lib/cairn]. Back up its
+    /// cluster.json: access keys cannot be decrypted without it.
     #[arg(long, value_name = "DIR", env = "CAIRN_STATE")]
     pub state: Option<PathBuf>,
     /// Begin a new cluster on these directories, which hold none. To be said once, and never in a unit file.

@@ -1,13 +1,14 @@
 //! The root key: drawn at random on the first start, sealed in the log, and written beside the drives for the person who
-//! runs the server. The file is a convenience; the log has the truth.
+//! runs the server. The key in the log takes precedence; the file is used only when the log has none that can be decrypted.
 
 use std::fs;
-use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use cairn_core::Entropy;
 use serde::{Deserialize, Serialize};
+
+use crate::key_files;
 
 /// An access key with its secret. Debug never shows the secret.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,19 +113,24 @@ impl Credentials {
             .map_err(|error| CredentialsError::Malformed { path, what: error.to_string() })
     }
 
+    /// The key in a server's file, if there is a usable one. A damaged file does not prevent a start, which rewrites it.
+    pub fn saved_in(dir: &Path) -> Option<Self> {
+        Self::read(dir).and_then(|key| key.map(Self::checked).transpose()).unwrap_or_else(|error| {
+            tracing::warn!(%error, "ignoring the saved root key");
+            None
+        })
+    }
+
     /// Writes a server's file, readable by its owner alone; whole or not at all.
     pub fn write(&self, dir: &Path) -> Result<(), CredentialsError> {
         let path = Self::path_in(dir);
         let beside = dir.join(".credentials.json.new");
         let written = || -> io::Result<()> {
-            let mut options = fs::OpenOptions::new();
-            let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&beside)?;
-            file.set_permissions(fs::Permissions::from_mode(0o600))?;
             let mut text = serde_json::to_vec_pretty(self)?;
             text.push(b'\n');
-            file.write_all(&text)?;
-            file.sync_all()?;
-            fs::rename(&beside, &path)
+            key_files::write_temporary(&beside, &text)?;
+            fs::rename(&beside, &path)?;
+            key_files::sync_parent(&path)
         };
         written().map_err(|source| CredentialsError::File { path: path.clone(), source })
     }
@@ -132,6 +138,8 @@ impl Credentials {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use cairn_core::entropy::SystemEntropy;
 
     use super::*;

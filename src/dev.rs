@@ -19,9 +19,11 @@ use cairn_rows::MemoryOverlays;
 
 use crate::again::Ended;
 use crate::alone::{self, Ending, Place};
+use crate::assembly::root_key::RootKeySources;
 use crate::assembly::{Assembly, Parts};
 use crate::cli::DevArgs;
 use crate::credentials::Credentials;
+use crate::key_files;
 use crate::master_keys;
 use crate::show;
 use crate::tls::TlsConfig;
@@ -60,6 +62,7 @@ pub enum DevError {
 
 /// Runs until it is told to end.
 pub async fn run(args: DevArgs) -> anyhow::Result<()> {
+    key_files::require_state_outside_drives(&args.dir, &[])?;
     // A directory that was made for several processes goes on as that.
     match args.processes.or_else(|| processes::formed_with(&args.dir)) {
         Some(processes) => processes::run(args, processes).await,
@@ -99,7 +102,10 @@ async fn one_process(args: DevArgs) -> anyhow::Result<()> {
         ..GatewayConfig::default()
     };
     let repair = repair_config(gateway.lifecycle_day);
-    let assembly = Assembly::start(parts, &args.dir, &plan, demanded, repair, gateway).await?;
+    let identities = plan.present.iter().map(|(_, identity)| *identity);
+    let cluster = key_files::load_or_create_cluster_file(&args.dir, identities, &*parts.entropy)?;
+    let root_key = RootKeySources { demanded, saved: Credentials::saved_in(&args.dir) };
+    let assembly = Assembly::start(parts, &args.dir, &plan, &cluster, root_key, repair, gateway).await?;
     if let Some(label) = &args.forgets {
         forgetful::make(&assembly, label)?;
     }

@@ -55,6 +55,7 @@ pub fn examine(status: &Status) -> Report {
     if status.nodes.len() == 1 && live.len() < 3 {
         advice.push(format!("{} drives: with three one may be lost, with six any two", live.len()));
     }
+    advice.extend(secrets::undecryptable_keys_advice(status.undecryptable_access_keys));
     Report { sound: status.fully_redundant, wrong: status.reasons.clone(), advice }
 }
 
@@ -76,7 +77,8 @@ pub async fn run(args: &AdminArgs) -> anyhow::Result<Report> {
     report.add(nodes::judge(&found));
     report.add(expiry::judge(found.iter().map(|node| (&node.node, node.certificates)), clock.wall()));
     if args.endpoint.is_none() {
-        report.add((secrets::examine(&args.dir.clone().unwrap_or_else(usual_directory)), Vec::new()));
+        let dir = args.dir.clone().unwrap_or_else(usual_directory);
+        report.add((secrets::examine(&dir), secrets::shared_device_advice(&dir, &status)?.into_iter().collect()));
     }
     Ok(report)
 }

@@ -23,7 +23,7 @@
 //! - [`bucket`]: what buckets hold; [`unreadable`]: which objects cannot be read; [`placement`]: where the bytes of one are
 //! - [`on_site`]: what only the node can do or say that has a drive
 //! - [`bench`]: a load on any S3 server, which the crate `cairn-bench` makes
-//! - [`credentials`]: the root key; [`tls`]: the certificate
+//! - [`credentials`]: the root key; [`key_files`]: where and how keys are stored; [`tls`]: the certificate
 
 pub mod admin;
 pub mod again;
@@ -41,6 +41,7 @@ pub mod dev;
 pub mod doctor;
 pub mod drain;
 pub mod history;
+pub mod key_files;
 pub mod log;
 pub mod log_lines;
 pub mod master_keys;

@@ -64,8 +64,13 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             result.map(|()| ExitCode::SUCCESS)
         }
         Command::Init(args) => {
-            let alone = !args.from_server.is_empty();
-            let made = if alone { server::founding::run(&args)? } else { node::forming::run(&args)? };
+            let made = if args.recover {
+                node::recovery::run(&args)?
+            } else if args.from_server.is_empty() {
+                node::forming::run(&args)?
+            } else {
+                server::founding::run(&args)?
+            };
             begin(&args.place, made)
         }
         Command::Join(args) => {

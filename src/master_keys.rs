@@ -1,14 +1,14 @@
-//! The file of master keys, with which the gateway seals what objects are encrypted with. It lies on no drive: whoever has one of those is
-//! to have nothing.
+//! The file of master keys, with which the gateway encrypts the data keys of objects. It must not be stored on a data drive.
 
 use std::fs;
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use cairn_core::Entropy;
 use cairn_gateway::{MasterKeys, MasterKeysError};
 use zeroize::Zeroizing;
+
+use crate::key_files::{self, InsideDrive};
 
 /// Longer than any file of keys.
 const BYTES_MAX: u64 = 1 << 20;
@@ -37,13 +37,8 @@ pub enum KeyFileError {
         source: MasterKeysError,
     },
     /// It lies where what it protects lies.
-    #[error("{path} lies on the drive {drive}: whoever takes that has the key, too. Move it elsewhere", path = path.display(), drive = drive.display())]
-    OnDrive {
-        /// Which file.
-        path: PathBuf,
-        /// The directory of the drive.
-        drive: PathBuf,
-    },
+    #[error(transparent)]
+    OnDrive(#[from] InsideDrive),
 }
 
 /// Where `cairn dev` has them, beside the root key.
@@ -56,9 +51,7 @@ pub fn read(path: Option<&Path>, drives: &[PathBuf]) -> Result<MasterKeys, KeyFi
     let Some(path) = path else { return Ok(MasterKeys::default()) };
     let failed = |source| KeyFileError::File { path: path.to_owned(), source };
     let real = path.canonicalize().map_err(failed)?;
-    if let Some(drive) = drives.iter().find(|drive| drive.canonicalize().is_ok_and(|drive| real.starts_with(drive))) {
-        return Err(KeyFileError::OnDrive { path: path.to_owned(), drive: drive.clone() });
-    }
+    key_files::require_outside_drives(path, drives)?;
     if fs::metadata(&real).map_err(failed)?.len() > BYTES_MAX {
         return Err(failed(io::Error::other("it is too long")));
     }
@@ -81,18 +74,11 @@ pub fn settle(dir: &Path, entropy: &dyn Entropy) -> Result<PathBuf, KeyFileError
     let name = format!("key-{:08x}", entropy.next_u64() >> 32);
     let beside = dir.join(".master.keys.new");
     let written = || -> io::Result<()> {
-        // What a start that was cut short has left may be readable by others.
-        match fs::remove_file(&beside) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside)?;
-        file.write_all(HEAD.as_bytes())?;
-        file.write_all(MasterKeys::drawn(&name, entropy).as_bytes())?;
-        file.sync_all()?;
+        let text = Zeroizing::new([HEAD, &MasterKeys::drawn(&name, entropy)].concat());
+        key_files::write_temporary(&beside, text.as_bytes())?;
         fs::rename(&beside, &path)?;
         // The name is on the disk, too, before anything is sealed with the key.
-        fs::File::open(dir)?.sync_all()
+        key_files::sync_parent(&path)
     };
     match written() {
         Ok(()) => Ok(path),
@@ -144,7 +130,7 @@ mod tests {
         fs::create_dir(&drive).unwrap();
         let on_drive = settle(&drive, &SystemEntropy).unwrap();
         let drives = [dir.path().join("drive-2"), drive];
-        assert!(matches!(read(Some(&on_drive), &drives), Err(KeyFileError::OnDrive { .. })));
+        assert!(matches!(read(Some(&on_drive), &drives), Err(KeyFileError::OnDrive(_))));
         assert!(read(Some(&on_drive), &drives[..1]).is_ok());
         let none = dir.path().join("none");
         assert!(matches!(read(Some(&none), &drives), Err(KeyFileError::File { .. })));

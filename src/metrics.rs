@@ -60,7 +60,11 @@ impl Metrics {
         // Without it nothing is said of the data: a number that nobody counted would be believed.
         table::number(cairn, "status_known", "Whether the node that counts has answered", u64::from(status.is_ok()));
         match status {
-            Ok(status) => safety::register(cairn, &status),
+            Ok(status) => {
+                safety::register(cairn, &status);
+                let help = "Access keys that cannot be decrypted with the cluster secret";
+                table::number(cairn, "access_keys_undecryptable", help, status.undecryptable_access_keys);
+            }
             Err(error) => tracing::debug!(error, "metrics without a status"),
         }
         engines::register(cairn, &self.admin.engines());

@@ -1,6 +1,7 @@
 //! `cairn node`: one member of a cluster, as its file says.
 
 pub mod cluster_file;
+pub mod cluster_secret;
 pub mod command;
 pub mod config;
 pub mod finding;
@@ -8,6 +9,7 @@ pub mod forming;
 pub mod joining;
 pub mod making;
 pub mod passes;
+pub mod recovery;
 pub mod removal;
 pub mod renewing;
 pub mod stopping;
@@ -19,7 +21,6 @@ use std::convert::Infallible;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
-use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +49,7 @@ use crate::assembly::{Assembly, Parts};
 use crate::cli::NodeArgs;
 use crate::credentials::Credentials;
 use crate::master_keys;
-use crate::node::cluster_file::ClusterFile;
+use crate::node::cluster_file::{ClusterFile, ClusterFileError};
 use crate::node::config::{NodeConfig, Patience, Role};
 use crate::node::wrong_clock::WrongClock;
 use crate::ties::doorkeeper::Doorkeeper;
@@ -76,7 +77,9 @@ fn overlays(config: &NodeConfig) -> anyhow::Result<Arc<dyn Overlays>> {
 pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
     let mut ending = Ending::listen()?;
     let mut config = NodeConfig::read(&args.config.context("a node needs its file: --config FILE")?)?;
-    let cluster = ClusterFile::read(&config.cluster)?;
+    config.require_keys_outside_drives()?;
+    let cluster = ClusterFile::read_if_present(&config.cluster)?;
+    let cluster = cluster.ok_or_else(|| ClusterFileError::Missing { path: config.cluster.clone() })?;
     let master_keys = args.master_keys.as_deref().or(config.master_keys.as_deref());
     let master_keys = master_keys::read(master_keys, &config.drives)?;
     let demanded = Credentials::from_environment()?;
@@ -242,17 +245,8 @@ fn member_options(
         hearing: Hearing::Gossip,
         network: network.clone(),
         demanded,
-        first_key: config.told_in.as_deref().and_then(known_key),
+        first_key: config.told_in.as_deref().and_then(Credentials::saved_in),
     }
-}
-
-/// The root key that `cairn init` wrote for a cluster that is formed now. The log has the truth of one that exists: a file that
-/// cannot be read keeps nobody from starting, and is written anew.
-fn known_key(dir: &Path) -> Option<Credentials> {
-    Credentials::read(dir).unwrap_or_else(|error| {
-        tracing::warn!(%error, "the root key is not taken from its file");
-        None
-    })
 }
 
 /// A session is renewed six times in its life, so that a lost renewal ends none.

@@ -19,10 +19,12 @@ use cairn_rows::MemoryOverlays;
 use crate::again::{self, Again, Ended};
 use crate::alone::{self, Ending, Place};
 use crate::assembly::core::Rooms;
+use crate::assembly::root_key::RootKeySources;
 use crate::assembly::topology::Absent;
 use crate::assembly::{Assembly, Beginning, Parts};
 use crate::cli::ServerArgs;
 use crate::credentials::Credentials;
+use crate::key_files;
 use crate::master_keys;
 use crate::say;
 use crate::server::config::ServerConfig;
@@ -35,6 +37,10 @@ pub async fn run(args: ServerArgs) -> anyhow::Result<()> {
     let mut config = ServerConfig::settle(&args)?;
     let demanded = Credentials::from_environment()?;
     let master_keys = master_keys::read(config.master_keys.as_deref(), &config.drives)?;
+    key_files::require_state_outside_drives(&config.state, &config.drives)?;
+    if let Some(tls) = &config.tls {
+        key_files::require_outside_drives(&tls.key, &config.drives)?;
+    }
     let files = RealFiles::shared();
     // Everything that can be refused is refused before anything is made: first the directories, then the address.
     let mut found = directories::look(&*files, &config.drives, args.form)?;
@@ -54,14 +60,16 @@ pub async fn run(args: ServerArgs) -> anyhow::Result<()> {
     let gateway = GatewayConfig { signature_v2, tls, balancer_patience, master_keys, ..GatewayConfig::default() };
     let mut orders =
         Orders { given_up: args.without.iter().copied().collect(), accept_loss: args.accept_loss, ..Orders::default() };
-    let mut rooms = Rooms::open_server(&parts, &found)?;
+    let identities = found.present.iter().map(|(_, identity)| *identity);
+    let cluster = key_files::load_or_create_cluster_file(&config.state, identities, &*parts.entropy)?;
+    let mut rooms = Rooms::open_server(&parts, &found, &cluster)?;
     let mut again = Again::default();
     loop {
         let beginning =
             Beginning { formed: found.formed, absent: Absent::GoneWithout, orders: std::mem::take(&mut orders) };
-        let (demanded, gateway) = (demanded.clone(), gateway.clone());
+        let root_key = RootKeySources { demanded: demanded.clone(), saved: Credentials::saved_in(&config.state) };
         let started =
-            Assembly::alone(parts.clone(), rooms, beginning, demanded, RepairConfig::default(), gateway).await;
+            Assembly::alone(parts.clone(), rooms, beginning, root_key, RepairConfig::default(), gateway.clone()).await;
         let assembly = started.map_err(|error| explain(error, &found))?;
         let warnings = warnings(&assembly, &found);
         let failed = match alone::serve(assembly, &mut place, &mut ending, "directories", &warnings).await? {
@@ -74,7 +82,7 @@ pub async fn run(args: ServerArgs) -> anyhow::Result<()> {
         say::aside(format_args!("{}; starting again with the drives that answer", failed.cause));
         config.drives.extend(failed.taken_in);
         found = directories::look(&*parts.files, &config.drives, false)?;
-        rooms = again::patiently(|| Rooms::open_server(&parts, &found)).await?;
+        rooms = again::patiently(|| Rooms::open_server(&parts, &found, &cluster)).await?;
     }
 }
 

@@ -45,6 +45,9 @@ pub struct Status {
     /// What a person should see to, though the data is as safe as it is: certificates that end.
     #[serde(default)]
     pub advice: Vec<String>,
+    /// How many access keys were encrypted with another cluster secret, and are refused.
+    #[serde(default)]
+    pub undecryptable_access_keys: u64,
     /// What STANDARD is.
     pub standard: String,
     /// What the data is made of and how safe it is.
@@ -312,6 +315,7 @@ pub fn gather(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Status, Ro
         fully_redundant: reasons.is_empty(),
         reasons,
         advice: Vec::new(),
+        undecryptable_access_keys: 0,
         standard: standard.map(|row| row.geometry.to_string()).unwrap_or_default(),
         data,
         exposure: exposure::exposure(rows, sources.meter, &stored)?,

@@ -28,7 +28,7 @@ use cairn_core::{
 use cairn_journal::Shell;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFiles};
 use cairn_storage_node::conformance::{self, assert_holds, name, record};
-use cairn_storage_node::{ClusterSecret, Drive, DriveDir, DriveOptions, Formation, Identity};
+use cairn_storage_node::{Drive, DriveDir, DriveOptions, Formation, Identity};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 
@@ -50,8 +50,7 @@ fn format(files: &FaultyFiles) -> Arc<DriveDir> {
         created: WallTime(3),
         slot: None,
     };
-    let secret = ClusterSecret::from_bytes(SECRET);
-    Arc::new(DriveDir::format(files.shared(), Path::new("/drive"), identity, &secret).unwrap())
+    Arc::new(DriveDir::format(files.shared(), Path::new("/drive"), identity).unwrap())
 }
 
 fn open(dir: Arc<DriveDir>, seed: u64) -> Arc<Drive> {

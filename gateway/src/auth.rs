@@ -145,8 +145,9 @@ impl AccessKeys {
             return Ok(secret);
         }
         let secret = self.sealer.open(id, &row.sealed_secret).map_err(|error| {
-            tracing::error!(%error, "an access key cannot be used");
-            s3_error!(InternalError)
+            // Any client can trigger this. The start, `cairn status` and a metric report such keys.
+            tracing::debug!(%error, "an access key cannot be decrypted");
+            s3_error!(InvalidAccessKeyId, "The server cannot decrypt this access key. Ask its operator to reissue it.")
         })?;
         let secret = SecretKey::from(secret.as_str());
         if let Some(known) = self.known().get_mut(id).filter(|known| is_it(known)) {

@@ -1,12 +1,16 @@
-//! Secrets, sealed: the rows hold nothing that a stolen drive would give away without a key that lies elsewhere.
+//! Encryption of the secrets that are stored in rows: those of access keys, and the data keys of objects. The keys that
+//! decrypt them are stored on no data drive.
 //!
 //! Those of access keys are sealed with a key that is derived from the cluster's secret and used for nothing else; the id of
 //! the access key is bound in, so that a sealed secret cannot be put under another id. What seals the data keys of objects
 //! stands in [`crate::encryption`]. The layout is in `docs/formats/sealed-secret.md`.
 
 use core::fmt;
+use core::ops::ControlFlow;
 
 use cairn_core::Entropy;
+use cairn_machine::rows::access_key::AccessKeyRow;
+use cairn_machine::{Row, RowError, RowSource, Table};
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
 use zeroize::Zeroizing;
@@ -105,6 +109,16 @@ impl SecretSealer {
         })?;
         let text = core::str::from_utf8(&secret).map_err(|_| unfit())?;
         Ok(Zeroizing::new(text.to_owned()))
+    }
+
+    /// Counts the access keys that cannot be decrypted with this cluster secret.
+    pub fn count_undecryptable(&self, rows: &impl RowSource) -> Result<u64, RowError> {
+        let mut count = 0;
+        AccessKeyRow::scan(rows, &[Table::AccessKey as u8], |id, row| {
+            count += u64::from(self.open(&id, &row.sealed_secret).is_err());
+            ControlFlow::Continue(())
+        })?;
+        Ok(count)
     }
 }
 

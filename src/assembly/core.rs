@@ -12,10 +12,12 @@ use cairn_machine::FUNCTION_VERSION;
 use cairn_metadata::{MetadataNode, NoPeers, NodeConfig, Peers, SessionPolicy, Standing, Work};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, Orders, VoterId, copies_wanted};
 use cairn_rows::RowsOptions;
-use cairn_storage_node::{ClusterSecret, DirError, DriveDir, Formation, Identity, Inspect, Slot};
+use cairn_storage_node::{DirError, DriveDir, Formation, Identity, Inspect, Slot};
 
 use crate::assembly::Parts;
 use crate::dev::directories::{self, Plan};
+use crate::node::cluster_file::ClusterFile;
+use crate::node::cluster_secret::ClusterSecret;
 use crate::server::directories::Found;
 
 /// The seat of the first voter. A voter's id is the index at which it joined, and the first one is there before the first
@@ -56,7 +58,7 @@ pub struct Failing {
 
 impl Rooms {
     /// Opens the drives that are there and formats the fresh ones, as the plan says.
-    pub fn open(parts: &Parts, dir: &Path, plan: &Plan) -> anyhow::Result<Self> {
+    pub fn open(parts: &Parts, dir: &Path, plan: &Plan, file: &ClusterFile) -> anyhow::Result<Self> {
         let mut dirs = Vec::new();
         let fail = |number: u16, drive: Option<DriveId>, why: String| Failing {
             path: directories::path(dir, number),
@@ -75,19 +77,10 @@ impl Rooms {
                 Err(error) => return Err(error.into()),
             }
         }
-        // One that knows that the cluster exists, where there is one.
-        let known = dirs.iter().max_by_key(|dir| dir.identity().state == Formation::Formed);
-        let like = known.map(|known| (known.identity(), known.secret().clone()));
-        if like.is_none() && !plan.present.is_empty() {
+        if dirs.is_empty() && !plan.present.is_empty() {
             anyhow::bail!("no drive answers");
         }
-        let (cluster, node, secret) = match like {
-            Some((identity, secret)) => (identity.cluster, identity.node, secret),
-            None => {
-                let entropy = &*parts.entropy;
-                (ClusterId(entropy.next_u128()), NodeId(entropy.next_u64()), ClusterSecret::draw(entropy))
-            }
-        };
+        let (cluster, node) = (file.cluster, standalone_node(parts, &dirs, file.cluster)?);
         for &number in &plan.fresh {
             let identity = Identity {
                 cluster,
@@ -100,13 +93,13 @@ impl Rooms {
                 slot: Some(Slot { number, of: plan.of }),
             };
             let path = directories::path(dir, number);
-            dirs.push(Arc::new(DriveDir::format(parts.files.clone(), &path, identity, &secret)?));
+            dirs.push(Arc::new(DriveDir::format(parts.files.clone(), &path, identity)?));
         }
-        Ok(Self { dirs, moved: Vec::new(), failing, secret, of: plan.of })
+        Ok(Self { dirs, moved: Vec::new(), failing, secret: file.secret.clone(), of: plan.of })
     }
 
     /// Opens the drives that a server was given, and formats those that a cluster is formed on.
-    pub fn open_server(parts: &Parts, found: &Found) -> anyhow::Result<Self> {
+    pub fn open_server(parts: &Parts, found: &Found, file: &ClusterFile) -> anyhow::Result<Self> {
         let (mut dirs, mut failing) = (Vec::new(), Vec::new());
         for (path, identity) in &found.present {
             match DriveDir::open(parts.files.clone(), path) {
@@ -126,15 +119,10 @@ impl Rooms {
                 Err(error) => return Err(error.into()),
             }
         }
-        let known = dirs.iter().max_by_key(|dir| dir.identity().state == Formation::Formed);
-        let (cluster, node, secret) = match known {
-            Some(known) => (known.identity().cluster, known.identity().node, known.secret().clone()),
-            None if found.formed => anyhow::bail!("no drive answers"),
-            None => {
-                let entropy = &*parts.entropy;
-                (ClusterId(entropy.next_u128()), NodeId(entropy.next_u64().max(1)), ClusterSecret::draw(entropy))
-            }
-        };
+        if dirs.is_empty() && found.formed {
+            anyhow::bail!("no drive answers");
+        }
+        let (cluster, node) = (file.cluster, standalone_node(parts, &dirs, file.cluster)?);
         let count = u16::try_from(found.present.len() + found.fresh.len()).unwrap_or(u16::MAX);
         for (number, path) in (1..).zip(&found.fresh) {
             let identity = Identity {
@@ -145,11 +133,11 @@ impl Rooms {
                 created: parts.clock.wall(),
                 slot: Some(Slot { number, of: count }),
             };
-            dirs.push(Arc::new(DriveDir::format(parts.files.clone(), path, identity, &secret)?));
+            dirs.push(Arc::new(DriveDir::format(parts.files.clone(), path, identity)?));
         }
         // How many belong together is what some drive was told when it was made, or what is here now, whichever is more.
         let told = dirs.iter().filter_map(|dir| dir.identity().slot).map(|slot| slot.of).max().unwrap_or(0);
-        Ok(Self { dirs, moved: Vec::new(), failing, secret, of: told.max(count) })
+        Ok(Self { dirs, moved: Vec::new(), failing, secret: file.secret.clone(), of: told.max(count) })
     }
 
     /// Opens the directories of a node of a cluster, and makes drives of them where the node is new. Beside drives that know the
@@ -165,7 +153,6 @@ impl Rooms {
         for dir in &dirs {
             dir.require(cluster, None)?;
             let path = dir.path().display();
-            anyhow::ensure!(dir.secret() == secret, "{path} has another secret than the cluster's");
             anyhow::ensure!(seen.insert(dir.identity().drive), "{path} is a copy of another drive");
         }
         let node = whose(&dirs);
@@ -186,7 +173,7 @@ impl Rooms {
                 created: parts.clock.wall(),
                 slot: None,
             };
-            dirs.push(Arc::new(DriveDir::format(parts.files.clone(), &path, identity, secret)?));
+            dirs.push(Arc::new(DriveDir::format(parts.files.clone(), &path, identity)?));
         }
         Ok(Self { dirs, moved, failing, secret: secret.clone(), of: u16::try_from(paths.len()).unwrap_or(u16::MAX) })
     }
@@ -201,7 +188,7 @@ impl Rooms {
         self.dirs[0].identity().node
     }
 
-    /// The cluster's secret.
+    /// The cluster's secret, from the cluster file. No drive stores it.
     pub fn secret(&self) -> &ClusterSecret {
         &self.secret
     }
@@ -233,6 +220,13 @@ impl Rooms {
         }
         Ok(())
     }
+}
+
+/// The node id of a standalone server: that of its drives, which must belong to this cluster, or a new one.
+fn standalone_node(parts: &Parts, dirs: &[Arc<DriveDir>], cluster: ClusterId) -> Result<NodeId, DirError> {
+    dirs.iter().try_for_each(|dir| dir.require(cluster, None))?;
+    let known = dirs.iter().max_by_key(|dir| dir.identity().state == Formation::Formed);
+    Ok(known.map_or_else(|| NodeId(parts.entropy.next_u64().max(1)), |dir| dir.identity().node))
 }
 
 /// Which node drives make: that of most of them, and of the first where it is even. The others were in another one.

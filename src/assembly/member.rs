@@ -22,8 +22,8 @@ use cairn_machine::rows::session::SessionKind;
 use cairn_metadata::{Client, NodeFailure, ProposeError, SessionPolicy, Standing, StartError};
 use cairn_oplog::{OpLogError, Orders, Refusal};
 use cairn_repair::RepairConfig;
+use cairn_storage_node::Membership;
 use cairn_storage_node::enlistment::Progress;
-use cairn_storage_node::{ClusterSecret, Membership};
 use futures::future::LocalBoxFuture;
 
 use crate::admin::Outlook;
@@ -31,9 +31,10 @@ use crate::again;
 use crate::assembly::core::{Core, Rooms, Seat};
 use crate::assembly::own_drives::OwnDrives;
 use crate::assembly::part::Part;
-use crate::assembly::root_key::Founding;
+use crate::assembly::root_key::RootKeySources;
 use crate::assembly::{Assembly, Ground, Intake, Parts, root_key, topology};
 use crate::credentials::Credentials;
+use crate::node::cluster_secret::ClusterSecret;
 use crate::ties::doorkeeper::Doorkeeper;
 use crate::ties::enlistment::{self, EnlistError, Question};
 use crate::ties::remote_drives::RemoteDrives;
@@ -105,7 +106,7 @@ pub struct MemberOptions {
     pub network: Arc<dyn Network>,
     /// The root key that the person demands, if any.
     pub demanded: Option<Credentials>,
-    /// The root key that a cluster begins with which this node forms, where none is demanded.
+    /// The key in `credentials.json`: used if none is demanded and the log has no root key that can be decrypted.
     pub first_key: Option<Credentials>,
 }
 
@@ -135,8 +136,8 @@ impl Assembly {
         let (drives, served) = (own.stores(), own.stores());
         let mut ties = tie(&parts, &options, &rooms, &part, served).await?;
         let core = follow(&parts, &options, &rooms, &mut part, &mut ties).await?;
-        let founding = Founding { zone: options.zone.clone(), key: options.first_key.clone() };
-        let credentials = root_key::settle(&parts, &core, &rooms, options.demanded.clone(), founding).await?;
+        let sources = RootKeySources { demanded: options.demanded.clone(), saved: options.first_key.clone() };
+        let credentials = root_key::settle(&parts, &core, &rooms, sources, options.zone.clone()).await?;
         part.arrived(&rooms)?;
         rooms.mark_formed()?;
         let client = patiently(|| core.node.client(SessionKind::Gateway)).await?;

@@ -19,9 +19,7 @@ use cairn_machine::{Operation, Outcome};
 use cairn_metadata::Client;
 use cairn_repair::census::drive_states;
 use cairn_repair::damage::Damage;
-use cairn_storage_node::{
-    ClusterSecret, DirError, Drive, DriveDir, Enlistment, FailedDrive, Formation, Identity, Inspect, OpenError,
-};
+use cairn_storage_node::{DirError, Drive, DriveDir, Enlistment, FailedDrive, Formation, Identity, Inspect, OpenError};
 use serde::{Deserialize, Serialize};
 
 use crate::assembly::Parts;
@@ -100,7 +98,6 @@ pub struct Newcomers {
     parts: Parts,
     cluster: ClusterId,
     node: NodeId,
-    secret: ClusterSecret,
     client: Client,
     own: Arc<OwnDrives>,
     drives: Arc<Drives>,
@@ -127,7 +124,6 @@ impl Newcomers {
             parts: parts.clone(),
             cluster: rooms.cluster(),
             node: rooms.node(),
-            secret: rooms.secret().clone(),
             client,
             own,
             drives,
@@ -227,7 +223,7 @@ impl Newcomers {
             created: self.parts.clock.wall(),
             slot: None,
         };
-        let dir = DriveDir::format(self.parts.files.clone(), path, identity, &self.secret)?;
+        let dir = DriveDir::format(self.parts.files.clone(), path, identity)?;
         if let Some(enlistment) = self.enlistment {
             // It may be all that is left of the node one day.
             dir.enlist(enlistment)?;

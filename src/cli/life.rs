@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::cli::{AdminArgs, Command, NodeArgs};
+use crate::server::config::STATE_USUAL;
 use crate::tls::TlsArgs;
 use crate::tls::nodes::NodeTlsArgs;
 
@@ -25,6 +26,13 @@ pub struct InitArgs {
     /// not run; nothing is copied, and its log becomes that of the first voter.
     #[arg(long, value_name = "DIR", num_args = 1.., conflicts_with = "drives")]
     pub from_server: Vec<PathBuf>,
+    /// With --from-server: that server's state directory, which holds its cluster.json.
+    #[arg(long, value_name = "DIR", env = "CAIRN_STATE", default_value = STATE_USUAL)]
+    pub state: PathBuf,
+    /// Recreate this node's files from its existing drives, after every node has lost its files. Objects are kept. Access keys are
+    /// lost unless a backup of cluster.json is in --dir. If any node still has its files, use `cairn join` instead.
+    #[arg(long, conflicts_with = "from_server")]
+    pub recover: bool,
     /// Where this node stands.
     #[command(flatten)]
     pub place: PlaceArgs,

@@ -23,7 +23,7 @@ pub enum SecretCommand {
     /// List the nodes, and what their secrets are told apart by.
     #[command(after_help = "Example:\n  cairn secret status")]
     Status(AdminArgs),
-    /// Bring the node of this machine the secret that was changed while it was away. Then start it.
+    /// Bring the node of this machine the secret that was changed while it was away, or recreate its lost cluster.json. Then start it.
     #[command(after_help = "Example:\n  cairn secret renew --token $(ssh one cairn node token)")]
     Renew(RenewArgs),
 }

@@ -200,7 +200,7 @@ mod tests {
     use cairn_core::entropy::SystemEntropy;
     use cairn_core::{NodeId, WallTime};
     use cairn_journal::files::real::RealFiles;
-    use cairn_storage_node::{ClusterSecret, Slot};
+    use cairn_storage_node::Slot;
 
     use super::*;
 
@@ -217,7 +217,7 @@ mod tests {
 
     fn make(dir: &Path, number: u16, identity: Identity) {
         let files: Arc<dyn Files> = Arc::new(RealFiles);
-        DriveDir::format(files, &path(dir, number), identity, &ClusterSecret::draw(&SystemEntropy)).unwrap();
+        DriveDir::format(files, &path(dir, number), identity).unwrap();
     }
 
     fn made(of: u16, missing: &[u16], state: Formation) -> tempfile::TempDir {

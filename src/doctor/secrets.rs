@@ -1,11 +1,13 @@
 //! Files on this machine that hold a secret, and who may read them.
 
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
+use crate::ask::target::{TargetError, read_nodes};
 use crate::master_keys;
 use crate::node::config::NodeConfig;
 use crate::node::making::{CLUSTER, NODE};
+use crate::status::Status;
 
 /// What is wrong with those of a server's directory, each with what mends it.
 pub fn examine(dir: &Path) -> Vec<String> {
@@ -14,11 +16,34 @@ pub fn examine(dir: &Path) -> Vec<String> {
     if let Ok(config) = NodeConfig::read(&dir.join(NODE)) {
         files.push(config.cluster);
         files.extend(config.master_keys);
-        files.extend(config.drives.iter().map(|drive| drive.join("secret")));
     }
     files.sort();
     files.dedup();
     files.into_iter().filter(|file| is_open(file)).map(|file| in_words(&file)).collect()
+}
+
+/// What to do about access keys that cannot be decrypted, if there are any.
+pub fn undecryptable_keys_advice(count: u64) -> Option<String> {
+    let keys = if count == 1 { "key" } else { "keys" };
+    (count > 0).then(|| {
+        format!(
+            "{count} access {keys} cannot be decrypted: restore the previous cluster.json and restart, or reissue or remove \
+             the {keys} (docs/operations/keys.md)"
+        )
+    })
+}
+
+/// Reports a state directory that is outside the drives' directories but on the same filesystem as one of them.
+pub fn shared_device_advice(dir: &Path, status: &Status) -> Result<Option<String>, TargetError> {
+    let unreadable = |error: std::io::Error| TargetError::File { path: dir.to_owned(), what: error.to_string() };
+    let (device, local) = (dir.metadata().map_err(unreadable)?.dev(), read_nodes(dir)?);
+    let mut drives = status.drives.iter().filter(|drive| local.iter().any(|node| node.id == drive.node));
+    Ok(drives.find(|drive| drive.device == Some(device)).map(|drive| {
+        let (dir, drive) = (dir.display(), &drive.label);
+        format!(
+            "the key files in {dir} are on the same disk as the drive {drive}: move them to a disk that holds no data"
+        )
+    }))
 }
 
 /// Whether others than its owner and group can read it. A directory above that keeps them out is enough.

@@ -2,17 +2,17 @@
 //! has it is a member. Once the secret with which nodes know each other was changed, that one stands in it, too.
 
 use std::fs;
-use std::io::Write;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use cairn_cluster::GreetingKey;
 use cairn_core::{ClusterId, Entropy};
-use cairn_storage_node::ClusterSecret;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroize;
 
-use crate::node::passes::Passes;
+use crate::key_files;
+use crate::node::cluster_secret::ClusterSecret;
+use crate::node::passes::{Fingerprint, Passes};
 
 /// The version of a file without secrets of its own for nodes. Earlier releases read no other.
 const FORMAT_FIRST: u32 = 1;
@@ -28,7 +28,7 @@ const BYTES_MAX: u64 = 4096;
 pub struct ClusterFile {
     /// The cluster.
     pub cluster: ClusterId,
-    /// What lies on every drive, and seals the keys of users. It never changes.
+    /// Encrypts the secrets of access keys. `cairn secret rotate` does not change it.
     pub secret: ClusterSecret,
     /// What makes a process a member of it.
     pub passes: Passes,
@@ -53,6 +53,28 @@ pub enum ClusterFileError {
         /// What is wrong.
         what: String,
     },
+    /// A node cannot start without it.
+    #[error(
+        "{path} is missing. Restore it from a backup, or run `cairn secret renew --token TOKEN` with the output of `cairn node \
+         token` on another node. If no node has it any more, see `cairn init --recover`"
+    )]
+    Missing {
+        /// Where it should be.
+        path: PathBuf,
+    },
+    /// It does not belong to the drives.
+    #[error(
+        "{path} belongs to cluster {found}, but the drives belong to cluster {expected}. Restore the right file, or move this \
+         one away to continue without the existing access keys"
+    )]
+    OtherCluster {
+        /// Which file.
+        path: PathBuf,
+        /// The cluster in the file.
+        found: ClusterId,
+        /// The cluster of the drives.
+        expected: ClusterId,
+    },
     /// Others may read it.
     #[error("{path} can be read by others: it holds the cluster's secret, so run `chmod 600 {path}`")]
     Open {
@@ -73,6 +95,10 @@ struct Text {
     /// Of those that are not accepted any more, what recognises them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     retired: Vec<String>,
+    /// The fingerprint of `secret`, in version 2. There the handshake no longer proves `secret`, and a node with a damaged one
+    /// would encrypt access keys that no other node can decrypt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    secret_fingerprint: Option<String>,
 }
 
 impl Drop for Text {
@@ -99,6 +125,14 @@ impl ClusterFile {
         Self { cluster, passes: Passes::first(&secret), secret }
     }
 
+    /// Reads it if it exists. A dangling symbolic link is an error, because its target may only be unmounted.
+    pub fn read_if_present(path: &Path) -> Result<Option<Self>, ClusterFileError> {
+        match path.symlink_metadata() {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            _ => Self::read(path).map(Some),
+        }
+    }
+
     /// Reads it.
     pub fn read(path: &Path) -> Result<Self, ClusterFileError> {
         let failed = |source| ClusterFileError::File { path: path.to_owned(), source };
@@ -123,6 +157,9 @@ impl ClusterFile {
         let first = Self::begin(parsed.cluster, secret(&parsed.secret)?);
         if parsed.format == FORMAT_FIRST {
             return Ok(first);
+        }
+        if parsed.secret_fingerprint != Some(Fingerprint::of(&first.secret).to_string()) {
+            return Err(malformed("its secret does not match its fingerprint"));
         }
         let accepted = parsed.node_secrets.iter().map(secret).collect::<Result<_, _>>()?;
         let retired = parsed.retired.iter().map(|text| bytes_of(text).map(GreetingKey::from_bytes).ok_or_else(unfit));
@@ -154,8 +191,9 @@ impl ClusterFile {
     /// Writes it where nothing stands, for its owner alone, whole or not at all.
     pub fn write(&self, path: &Path) -> Result<(), ClusterFileError> {
         let beside = self.write_beside(path)?;
-        // Linking refuses to replace: the secret of a cluster that exists is nowhere else outside its drives.
+        // Linking refuses to replace: the secret of a cluster that exists may be stored nowhere else.
         let linked = fs::hard_link(&beside, path).and_then(|()| fs::remove_file(&beside));
+        let linked = linked.and_then(|()| key_files::sync_parent(path));
         linked.map_err(|source| ClusterFileError::File { path: path.to_owned(), source })
     }
 
@@ -173,15 +211,12 @@ impl ClusterFile {
                 self.passes.accepted().iter().map(|secret| hex::encode(secret.expose())).collect()
             },
             retired: self.passes.retired().iter().map(|key| hex::encode(key.expose())).collect(),
+            secret_fingerprint: (!first).then(|| Fingerprint::of(&self.secret).to_string()),
         };
         let mut bytes = serde_json::to_vec_pretty(&text).map_err(|error| failed(error.into()))?;
         bytes.push(b'\n');
         let beside = path.with_extension("new");
-        let written = (|| {
-            let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&beside)?;
-            file.write_all(&bytes)?;
-            file.sync_all()
-        })();
+        let written = key_files::write_temporary(&beside, &bytes);
         bytes.zeroize();
         written.map_err(failed)?;
         Ok(beside)
@@ -193,7 +228,6 @@ mod tests {
     use cairn_core::entropy::SeededEntropy;
 
     use super::*;
-    use crate::node::passes::Fingerprint;
 
     #[test]
     fn a_cluster_survives_its_file_and_is_never_replaced() {
@@ -224,6 +258,18 @@ mod tests {
         let text = fs::read_to_string(&path).unwrap();
         fs::write(&path, text.replace("\"format\": 2", "\"format\": 3")).unwrap();
         assert!(matches!(ClusterFile::read(&path), Err(ClusterFileError::Malformed { .. })));
+    }
+
+    #[test]
+    fn damaged_secret_is_refused_after_a_rotation() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("cluster.json");
+        let mut cluster = ClusterFile::draw(&*SeededEntropy::new(3));
+        cluster.passes = Passes::first(&ClusterSecret::from_bytes([9; 32]));
+        cluster.write(&path).unwrap();
+        let text = fs::read_to_string(&path).unwrap();
+        fs::write(&path, text.replace(&hex::encode(cluster.secret.expose()), &"7".repeat(64))).unwrap();
+        assert!(ClusterFile::read(&path).unwrap_err().to_string().contains("fingerprint"));
     }
 
     #[test]

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config_file::{self, FileError};
 use crate::history::History;
+use crate::key_files::{self, InsideDrive};
 use crate::tls::TlsConfig;
 use crate::tls::nodes::NodeTlsConfig;
 
@@ -148,6 +149,15 @@ impl NodeConfig {
         not(self.zone.len() > 64, "zone: at most 64 bytes")?;
         not(self.patience.grace_seconds == 0, "patience.grace_seconds: at least 1")?;
         not(self.patience.session_seconds < 4, "patience.session_seconds: at least 4")
+    }
+
+    /// Refuses key files that are inside a drive. Master keys are checked when they are read.
+    pub fn require_keys_outside_drives(&self) -> Result<(), InsideDrive> {
+        let tls_keys = self.tls.iter().map(|tls| &tls.key).chain(self.node_tls.iter().map(|tls| &tls.key));
+        for file in tls_keys.chain([&self.cluster]) {
+            key_files::require_outside_drives(file, &self.drives)?;
+        }
+        self.told_in.iter().try_for_each(|dir| key_files::require_state_outside_drives(dir, &self.drives))
     }
 
     /// Whether it does this.

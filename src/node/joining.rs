@@ -49,6 +49,7 @@ pub async fn run(args: &JoinArgs) -> Result<Made, MakingError> {
     seeds.retain(|seed| *seed != args.place.listen);
     seeds.truncate(SEEDS_MAX);
     let cluster_path = home.write_cluster(&cluster)?;
+    home.remove_saved_root_key()?;
     let path = home.write_node(&NodeConfig { seeds, ..flags })?;
     let as_whom = known.first().map_or_else(String::new, |(_, identity)| format!(" as node {} again", identity.node));
     Ok(Made {

@@ -17,8 +17,9 @@ use cairn_storage_node::{DirError, DriveDir, Identity, Inspect};
 use serde::Serialize;
 
 use crate::cli::PlaceArgs;
-use crate::credentials::CredentialsError;
+use crate::credentials::{Credentials, CredentialsError};
 use crate::history::History;
+use crate::key_files::{self, InsideDrive};
 use crate::node::cluster_file::{ClusterFile, ClusterFileError};
 use crate::node::config::{NodeConfig, Patience, Role};
 use crate::node::token::InvalidToken;
@@ -64,6 +65,9 @@ pub enum MakingError {
         /// Where that one is.
         address: String,
     },
+    /// A key file would be stored on a drive.
+    #[error(transparent)]
+    InsideDrive(#[from] InsideDrive),
     /// The word is no token.
     #[error(transparent)]
     Token(#[from] InvalidToken),
@@ -143,6 +147,10 @@ pub fn config(
     let failed = |source| MakingError::File { path: place.dir.clone(), source };
     let (tls, node_tls) = (place.tls.config().map_err(failed)?, place.node_tls.config().map_err(failed)?);
     // What a start would refuse is refused here.
+    key_files::require_state_outside_drives(&place.dir, &drives)?;
+    for key in tls.iter().map(|tls| &tls.key).chain(node_tls.iter().map(|tls| &tls.key)) {
+        key_files::require_outside_drives(key, &drives)?;
+    }
     tls.as_ref().map(TlsConfig::open).transpose()?;
     node_tls.as_ref().map(NodeTlsConfig::open).transpose()?;
     Ok(NodeConfig {
@@ -186,14 +194,12 @@ impl Home {
 
     /// What a command that was cut short has left of the cluster's file.
     pub fn cluster(&self) -> Result<Option<ClusterFile>, MakingError> {
-        let path = self.0.join(CLUSTER);
-        Ok(if path.exists() { Some(ClusterFile::read(&path)?) } else { None })
+        Ok(ClusterFile::read_if_present(&self.0.join(CLUSTER))?)
     }
 
     /// Makes the directory, and the cluster's file in it.
     pub fn write_cluster(&self, cluster: &ClusterFile) -> Result<PathBuf, MakingError> {
-        use std::os::unix::fs::DirBuilderExt;
-        let made = std::fs::DirBuilder::new().recursive(true).mode(0o750).create(&self.0);
+        let made = key_files::create_directory(&self.0, 0o750);
         made.map_err(|source| MakingError::File { path: self.0.clone(), source })?;
         let path = self.0.join(CLUSTER);
         match self.cluster()? {
@@ -207,6 +213,16 @@ impl Home {
             Some(_) => return Err(MakingError::OtherCluster(path)),
         }
         Ok(path)
+    }
+
+    /// Removes a leftover root key. It may have been rotated since, and a node that finds no decryptable root key in the log
+    /// would bring it back. The node writes the current one when it starts.
+    pub fn remove_saved_root_key(&self) -> Result<(), MakingError> {
+        let path = Credentials::path_in(&self.0);
+        match std::fs::remove_file(&path) {
+            Err(source) if source.kind() != std::io::ErrorKind::NotFound => Err(MakingError::File { path, source }),
+            _ => Ok(()),
+        }
     }
 
     /// Writes the node's file: from here on there is a node.
@@ -259,9 +275,9 @@ pub fn look_at_drives(
 #[cfg(test)]
 mod tests {
     use cairn_core::entropy::SeededEntropy;
-    use cairn_storage_node::ClusterSecret;
 
     use super::*;
+    use crate::node::cluster_secret::ClusterSecret;
     use crate::node::passes::Passes;
 
     #[test]

@@ -1,4 +1,4 @@
-//! The secrets with which nodes know each other. At first it is the cluster's own, which also seals the keys of users and lies on every drive.
+//! The secrets with which nodes know each other. At first it is the cluster's own, which also seals the keys of users.
 //! `cairn secret rotate` draws another one for this purpose alone:
 //!
 //! ```text
@@ -11,9 +11,10 @@ use std::fmt;
 use cairn_cluster::greeting::keyring::Keys;
 use cairn_cluster::{ConnectionKey, GreetingKey};
 use cairn_core::ClusterId;
-use cairn_storage_node::ClusterSecret;
 use minicbor::{Decode, Encode};
 use sha2::{Digest, Sha256};
+
+use crate::node::cluster_secret::ClusterSecret;
 
 /// As many as are accepted while the secret changes.
 const ACCEPTED_MAX: usize = 2;

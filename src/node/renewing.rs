@@ -1,4 +1,4 @@
-//! `cairn secret renew`: a node that was away while the cluster changed its secret is brought the new one. The cluster is asked first, as by
+//! `cairn secret renew`: a node that was away while the cluster changed its secret is brought the new one, and a lost cluster file is recreated. The cluster is asked first, as by
 //! `cairn join`.
 
 use std::fmt;
@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use cairn_cluster::Keyring;
+use cairn_journal::files::real::RealFiles;
+use cairn_storage_node::{DriveDir, Inspect};
 use serde::Serialize;
 
 use crate::cli::RenewArgs;
@@ -29,6 +31,9 @@ pub enum RenewError {
     /// The token leads elsewhere.
     #[error("the token is another cluster's: this node belongs to {0}")]
     OtherCluster(cairn_core::ClusterId),
+    /// Replacing the file could destroy the only copy of the secret that decrypts the access keys.
+    #[error("{0} has another cluster secret than the token: keep a copy, move it away and run this command again")]
+    OtherSecret(PathBuf),
 }
 
 /// What a process says that has slept through a change.
@@ -66,17 +71,33 @@ impl fmt::Display for Renewed {
 pub async fn run(args: &RenewArgs) -> Result<Renewed, RenewError> {
     let path = args.dir.join(NODE);
     let config = NodeConfig::read(&path)?;
-    let known = ClusterFile::read(&config.cluster).map_err(MakingError::from)?;
+    let known = ClusterFile::read_if_present(&config.cluster).map_err(MakingError::from)?;
     let token = JoinToken::decode(&args.token).map_err(MakingError::from)?;
-    if (token.cluster.cluster, &token.cluster.secret) != (known.cluster, &known.secret) {
-        return Err(RenewError::OtherCluster(known.cluster));
+    match &known {
+        Some(known) if known.cluster != token.cluster.cluster => return Err(RenewError::OtherCluster(known.cluster)),
+        Some(known) if known.secret != token.cluster.secret => return Err(RenewError::OtherSecret(config.cluster)),
+        Some(_) => {}
+        None => {
+            config.require_keys_outside_drives().map_err(MakingError::from)?;
+            for path in &config.drives {
+                // A drive that cannot be inspected is reported when the node starts.
+                if let Ok(Inspect::Drive { identity, .. }) = DriveDir::inspect(&RealFiles, path)
+                    && identity.cluster != token.cluster.cluster
+                {
+                    return Err(RenewError::OtherCluster(identity.cluster));
+                }
+            }
+        }
     }
     let network = nodes::way(config.node_tls.as_ref()).map_err(MakingError::from)?;
     let mut seeds = token.seeds;
     seeds.extend(config.seeds.iter().filter(|seed| **seed != config.listen));
     joining::ask(&token.cluster, &seeds, network).await?;
     let newest = token.cluster.passes.newest().clone();
-    let renewed = ClusterFile::update(&config.cluster, |file| file.passes.renew(newest, file.cluster));
+    let renewed = match known {
+        Some(_) => ClusterFile::update(&config.cluster, |file| file.passes.renew(newest, file.cluster)).map(drop),
+        None => token.cluster.write(&config.cluster),
+    };
     renewed.map_err(MakingError::from)?;
     Ok(Renewed { cluster_file: config.cluster, config: path })
 }

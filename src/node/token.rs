@@ -4,18 +4,18 @@
 //! cairn-join-1-  cluster (16)  secret (32)               { 4 address (4) port (2) | 6 address (16) port (2) } ...  check (4)
 //! cairn-join-2-  cluster (16)  secret (32)  node secret (32)  ...
 //! ```
-//! The second form is that of a cluster whose nodes know each other by another secret than the one on its drives.
+//! The second form is that of a cluster whose nodes know each other by another secret than the one that encrypts access keys.
 //! Everything behind the last dash is hexadecimal, so that a double click marks all of it. The check finds a token that was copied
 //! in part. `docs/formats/join-token.md` is the same for people.
 
 use std::net::{IpAddr, SocketAddr};
 
 use cairn_core::ClusterId;
-use cairn_storage_node::ClusterSecret;
 use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
 use crate::node::cluster_file::ClusterFile;
+use crate::node::cluster_secret::ClusterSecret;
 use crate::node::passes::Passes;
 
 /// What a token begins with.

@@ -15,8 +15,8 @@ use crate::tls::TlsConfig;
 /// More drives than a machine can have here.
 const DRIVES_MAX: usize = 64;
 
-/// Where a server keeps what is not precious, when nobody says.
-const STATE_USUAL: &str = "/var/lib/cairn";
+/// The default state directory.
+pub(crate) const STATE_USUAL: &str = "/var/lib/cairn";
 
 /// Where S3 is served, when nobody says: to this machine alone.
 const LISTEN_USUAL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 9000);
@@ -48,7 +48,7 @@ pub struct ServerConfig {
     pub listen: SocketAddr,
     /// Where metrics are told, if anywhere.
     pub metrics: Option<SocketAddr>,
-    /// Where the root key and the addresses of the process are told to people on this machine. Nothing in it is precious.
+    /// The state directory: the cluster file, the root key and the address of the process. It must be on no data drive.
     pub state: PathBuf,
     /// Whether signatures of version 2 are accepted.
     pub signature_v2: bool,

@@ -174,10 +174,8 @@ pub(crate) fn belong_together(drives: &[(PathBuf, Identity)]) -> Result<(), Star
 mod tests {
     use std::sync::Arc;
 
-    use cairn_core::entropy::SystemEntropy;
     use cairn_core::{ClusterId, NodeId, WallTime};
     use cairn_journal::files::real::RealFiles;
-    use cairn_storage_node::ClusterSecret;
 
     use super::*;
 
@@ -191,7 +189,7 @@ mod tests {
             slot: None,
         };
         let files: Arc<dyn Files> = Arc::new(RealFiles);
-        DriveDir::format(files, path, identity, &ClusterSecret::draw(&SystemEntropy)).unwrap();
+        DriveDir::format(files, path, identity).unwrap();
     }
 
     fn four(home: &Path) -> Vec<PathBuf> {

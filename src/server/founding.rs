@@ -15,6 +15,7 @@ use cairn_storage_node::{DirError, DriveDir, Enlistment, Membership};
 use crate::assembly::core::FIRST_VOTER;
 use crate::cli::InitArgs;
 use crate::config_file::FileError;
+use crate::key_files;
 use crate::node::cluster_file::{ClusterFile, ClusterFileError};
 use crate::node::config::NodeConfig;
 use crate::node::making::{self, CLUSTER, Made, MadeFile, NODE};
@@ -52,6 +53,16 @@ pub enum FoundingError {
         /// Which file.
         path: PathBuf,
     },
+    /// Without the server's cluster file its access keys would be lost.
+    #[error(
+        "{} has no cluster.json for these drives: name the server's state directory with --state. If the file is lost, start \
+         `cairn server` once to create a new one",
+        state.display()
+    )]
+    NoClusterFile {
+        /// The state directory.
+        state: PathBuf,
+    },
     /// The flags make no node.
     #[error(transparent)]
     Making(#[from] making::MakingError),
@@ -86,18 +97,18 @@ pub fn run(args: &InitArgs) -> Result<Made, FoundingError> {
         move |source| FoundingError::File { path, source }
     };
     let place = &args.place;
-    std::fs::create_dir_all(&place.dir).map_err(failed(&place.dir))?;
+    let config = making::config(place, drives, vec![place.listen])?;
+    let file = ClusterFile::read_if_present(&args.state.join(CLUSTER))?;
+    let file = file.filter(|file| file.cluster == dirs[0].identity().cluster);
+    let file = file.ok_or_else(|| FoundingError::NoClusterFile { state: args.state.clone() })?;
+    key_files::create_directory(&place.dir, 0o750).map_err(failed(&place.dir))?;
     let out = std::path::absolute(&place.dir).map_err(failed(&place.dir))?;
     let (cluster, node) = (out.join(CLUSTER), out.join(NODE));
-    let file = ClusterFile::begin(dirs[0].identity().cluster, dirs[0].secret().clone());
-    if cluster.exists() {
-        if ClusterFile::read(&cluster)? != file {
-            return Err(FoundingError::Taken { path: cluster });
-        }
-    } else {
-        file.write(&cluster)?;
+    match ClusterFile::read_if_present(&cluster)? {
+        Some(known) if known != file => return Err(FoundingError::Taken { path: cluster }),
+        Some(_) => {}
+        None => file.write(&cluster)?,
     }
-    let config = making::config(place, drives, vec![place.listen])?;
     let text = config.to_text().map_err(|error| failed(&node)(std::io::Error::other(error)))?;
     std::fs::write(&node, text).map_err(failed(&node))?;
     // What a node would refuse is refused before there is one.

@@ -8,11 +8,11 @@ use cairn_cluster::service::{Declined, Failure, Reply};
 use cairn_cluster::{Call, CallError, Class, Keyring, Pool, ServiceId};
 use cairn_core::{ClusterId, Entropy, NodeId};
 use cairn_gateway::SecretSealer;
-use cairn_storage_node::ClusterSecret;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
 use crate::node::cluster_file::{ClusterFile, ClusterFileError};
+use crate::node::cluster_secret::ClusterSecret;
 use crate::node::passes::{Fingerprint, Passes};
 use crate::ties::control::PASS;
 

@@ -14,7 +14,7 @@ use cairn_core::entropy::SystemEntropy;
 use cairn_core::{ChunkStore as _, Clock as _, ClusterId, DriveId, NodeId};
 use cairn_journal::files::real::RealFiles;
 use cairn_storage_node::conformance::{name, record, record_with};
-use cairn_storage_node::{ClusterSecret, Drive, DriveDir, DriveOptions, Formation, Identity};
+use cairn_storage_node::{Drive, DriveDir, DriveOptions, Formation, Identity};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use futures::future::join_all;
 use tokio::runtime::Runtime;
@@ -31,8 +31,7 @@ fn drive() -> (tempfile::TempDir, Arc<Drive>) {
         created: clock.wall(),
         slot: None,
     };
-    let secret = ClusterSecret::draw(&SystemEntropy);
-    let drive_dir = DriveDir::format(RealFiles::shared(), &dir.path().join("drive"), identity, &secret);
+    let drive_dir = DriveDir::format(RealFiles::shared(), &dir.path().join("drive"), identity);
     let drive_dir = Arc::new(drive_dir.expect("an empty directory"));
     let drive = Drive::open(drive_dir, &DriveOptions::default(), clock, SystemEntropy::shared());
     (dir, drive.expect("a fresh drive"))

@@ -16,7 +16,7 @@ use cairn_core::units::MIB;
 use cairn_core::{ChunkStore as _, Clock as _, ClusterId, DriveId, NodeId};
 use cairn_journal::files::real::RealFiles;
 use cairn_storage_node::conformance::{name, record};
-use cairn_storage_node::{ClusterSecret, Drive, DriveDir, DriveOptions, Formation, Identity};
+use cairn_storage_node::{Drive, DriveDir, DriveOptions, Formation, Identity};
 use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -39,8 +39,7 @@ fn format(path: &Path) {
         created: SystemClock::start().wall(),
         slot: None,
     };
-    let secret = ClusterSecret::draw(&SystemEntropy);
-    drop(DriveDir::format(RealFiles::shared(), path, identity, &secret).expect("an empty directory"));
+    drop(DriveDir::format(RealFiles::shared(), path, identity).expect("an empty directory"));
 }
 
 fn open(path: &Path, options: &DriveOptions) -> Arc<Drive> {

@@ -2,12 +2,12 @@
 //!
 //! ```text
 //! DIR/drive.json   who this drive is          DIR/chunks/   the chunk journal
-//! DIR/secret       the cluster's secret       DIR/log/      the operation log's journal (another room's)
-//! DIR/member.json  the node's part in the log DIR/runs/     sorted runs of rows (another room's)
-//! DIR/lock         held while open            DIR/index/    chunk index generations; may be thrown away
+//! DIR/member.json  the node's part in the log DIR/log/      the operation log's journal (another room's)
+//! DIR/lock         held while open            DIR/runs/     sorted runs of rows (another room's)
+//!                                             DIR/index/    chunk index generations; may be thrown away
 //! ```
 //!
-//! Formatting writes the secret first and `drive.json` last, each whole or not at all, so that a directory is a drive
+//! A drive stores no secret. Formatting writes `drive.json` last, whole or not at all, so that a directory is a drive
 //! exactly from the moment on at which everything that a drive needs is durable. What is not known here is reported and
 //! never touched.
 
@@ -22,10 +22,8 @@ use cairn_journal::files::{File, Files};
 
 use crate::enlistment::Enlistment;
 use crate::identity::{DRIVE_FORMAT_VERSION, DRIVE_JSON_BYTES_MAX, Formation, Identity, InvalidIdentity};
-use crate::secret::ClusterSecret;
 
 const IDENTITY: &str = "drive.json";
-const SECRET: &str = "secret";
 const MEMBER: &str = "member.json";
 const LOCK: &str = "lock";
 const CHUNKS: &str = "chunks";
@@ -36,11 +34,9 @@ const SCRUB: &str = "scrub.position";
 
 /// Everything that this release puts into a drive's directory, `.new` files of an interrupted write included. A
 /// filesystem's own `lost+found` is nobody's data.
-const KNOWN: [&str; 15] = [
+const KNOWN: [&str; 13] = [
     IDENTITY,
     "drive.json.new",
-    SECRET,
-    "secret.new",
     MEMBER,
     "member.json.new",
     LOCK,
@@ -119,7 +115,7 @@ pub enum DirError {
         /// Of which cluster.
         cluster: ClusterId,
     },
-    /// The identity or the secret is damaged. Put the file back, or replace the drive.
+    /// The identity is damaged. Put the file back, or replace the drive.
     #[error("{file} is damaged: {what}", file = file.display())]
     Corrupt {
         /// Which file, or the directory where one is missing.
@@ -133,6 +129,18 @@ pub enum DirError {
         /// Where.
         path: PathBuf,
         /// The version that stands there.
+        found: u32,
+    },
+    /// Written by an earlier build whose format is no longer read.
+    #[error(
+        "{path} has drive format {found}, which is no longer supported (this release uses {DRIVE_FORMAT_VERSION}). Nothing was \
+         changed. Copy the objects out with the build that wrote it, and start this one on empty directories",
+        path = path.display()
+    )]
+    Older {
+        /// The drive's directory.
+        path: PathBuf,
+        /// Its format version.
         found: u32,
     },
     /// The drive belongs to another cluster. Do not use it here.
@@ -169,13 +177,17 @@ pub struct DriveDir {
     files: Arc<dyn Files>,
     path: PathBuf,
     identity: Mutex<Identity>,
-    secret: ClusterSecret,
     unknown: Vec<String>,
     /// Held, not used: closing it lets the next process in.
     _lock: Arc<dyn File>,
 }
 
 impl DriveDir {
+    /// The file whose presence makes a directory a drive.
+    pub fn identity_path(dir: &Path) -> PathBuf {
+        dir.join(IDENTITY)
+    }
+
     /// Says what a directory is, without locking or changing anything.
     pub fn inspect(files: &dyn Files, path: &Path) -> Result<Inspect, DirError> {
         let entries = match files.list(path) {
@@ -193,6 +205,9 @@ impl DriveDir {
                     Ok(identity) => Inspect::Drive { identity, unknown },
                     Err(InvalidIdentity::Corrupt(what)) => Inspect::Corrupt(format!("{IDENTITY}: {what}")),
                     Err(InvalidIdentity::Newer { found }) => Inspect::Newer(found),
+                    Err(InvalidIdentity::Older { found }) => {
+                        return Err(DirError::Older { path: path.to_owned(), found });
+                    }
                 },
             });
         }
@@ -213,12 +228,7 @@ impl DriveDir {
     }
 
     /// Makes a drive of a missing or empty directory. Anything else is refused and left as it is.
-    pub fn format(
-        files: Arc<dyn Files>,
-        path: &Path,
-        identity: Identity,
-        secret: &ClusterSecret,
-    ) -> Result<Self, DirError> {
+    pub fn format(files: Arc<dyn Files>, path: &Path, identity: Identity) -> Result<Self, DirError> {
         // Looked at before the first write, so that a refused directory is left without so much as a lock file, and
         // again under the lock, because another process may have been formatting it.
         formattable(Self::inspect(&*files, path)?, path)?;
@@ -226,16 +236,8 @@ impl DriveDir {
         let lock = lock(&*files, path)?;
         formattable(Self::inspect(&*files, path)?, path)?;
         make_rooms(&*files, path)?;
-        write_whole(&*files, path, SECRET, secret.encode())?;
         write_whole(&*files, path, IDENTITY, identity.encode())?;
-        Ok(Self {
-            files,
-            path: path.to_owned(),
-            identity: Mutex::new(identity),
-            secret: secret.clone(),
-            unknown: Vec::new(),
-            _lock: lock,
-        })
+        Ok(Self { files, path: path.to_owned(), identity: Mutex::new(identity), unknown: Vec::new(), _lock: lock })
     }
 
     /// Opens a drive and takes its lock.
@@ -244,22 +246,12 @@ impl DriveDir {
         drive_in(Self::inspect(&*files, path)?, path)?;
         let lock = lock(&*files, path)?;
         let (identity, unknown) = drive_in(Self::inspect(&*files, path)?, path)?;
-        let file = path.join(SECRET);
-        let corrupt = |what: String| DirError::Corrupt { file: file.clone(), what };
-        let secret = match read_small(&*files, &file, DRIVE_JSON_BYTES_MAX) {
-            Ok(Some(text)) => ClusterSecret::decode(&text).map_err(|error| corrupt(error.to_string()))?,
-            Ok(None) => return Err(corrupt("too long".to_owned())),
-            Err(DirError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
-                return Err(corrupt("it is missing".to_owned()));
-            }
-            Err(error) => return Err(error),
-        };
         make_rooms(&*files, path)?;
         if !unknown.is_empty() {
             tracing::warn!(drive = %identity.drive, path = %path.display(), names = list(&unknown),
                 "files that are not Cairn's lie in a drive's directory; they are left alone");
         }
-        Ok(Self { files, path: path.to_owned(), identity: Mutex::new(identity), secret, unknown, _lock: lock })
+        Ok(Self { files, path: path.to_owned(), identity: Mutex::new(identity), unknown, _lock: lock })
     }
 
     /// Refuses a drive of another cluster, or another drive than the one that belongs here.
@@ -334,11 +326,6 @@ impl DriveDir {
     /// Who this drive is.
     pub fn identity(&self) -> Identity {
         *self.identity.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The cluster's secret, as this drive carries it.
-    pub fn secret(&self) -> &ClusterSecret {
-        &self.secret
     }
 
     /// The filesystem it lies on.

@@ -6,8 +6,8 @@ use core::fmt;
 use cairn_core::{ClusterId, DriveId, NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 
-/// The version of `drive.json` that is written, and the newest that is read.
-pub const DRIVE_FORMAT_VERSION: u32 = 1;
+/// The version of `drive.json` that is written, and the only one that is read. It covers everything on the drive.
+pub const DRIVE_FORMAT_VERSION: u32 = 2;
 
 /// No `drive.json` is longer. What is, is not one, and is not read into memory.
 pub const DRIVE_JSON_BYTES_MAX: u64 = 4096;
@@ -73,6 +73,12 @@ pub enum InvalidIdentity {
         /// The version that stands there.
         found: u32,
     },
+    /// Written by an earlier build. There is no migration.
+    #[error("format version {found} is no longer supported")]
+    Older {
+        /// The version in the file.
+        found: u32,
+    },
 }
 
 /// The one field that every version has, read before anything else is believed.
@@ -83,7 +89,7 @@ struct Versioned {
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Version1 {
+struct IdentityFile {
     format: u32,
     cluster: ClusterId,
     node: NodeId,
@@ -99,7 +105,7 @@ impl Identity {
     /// The text of `drive.json`.
     pub fn encode(&self) -> Vec<u8> {
         assert!(self.slot.is_none_or(|slot| (1..=slot.of).contains(&slot.number)), "slots are counted from 1");
-        let file = Version1 {
+        let file = IdentityFile {
             format: DRIVE_FORMAT_VERSION,
             cluster: self.cluster,
             node: self.node,
@@ -125,9 +131,10 @@ impl Identity {
         match format {
             0 => return Err(InvalidIdentity::Corrupt("format version 0 was never written".to_owned())),
             DRIVE_FORMAT_VERSION => {}
+            found if found < DRIVE_FORMAT_VERSION => return Err(InvalidIdentity::Older { found }),
             found => return Err(InvalidIdentity::Newer { found }),
         }
-        let file: Version1 = serde_json::from_slice(bytes).map_err(corrupt)?;
+        let file: IdentityFile = serde_json::from_slice(bytes).map_err(corrupt)?;
         let identity = Self {
             cluster: file.cluster,
             node: file.node,
@@ -217,7 +224,7 @@ mod tests {
     #[test]
     fn foreign_and_oversized_files_are_refused() {
         let long = vec![b' '; DRIVE_JSON_BYTES_MAX as usize + 1];
-        for bytes in [&b"not json"[..], b"{}", b"{\"format\": 0}", b"{\"format\": 1}", b"[]", &long] {
+        for bytes in [&b"not json"[..], b"{}", b"{\"format\": 0}", b"{\"format\": 2}", b"[]", &long] {
             assert!(matches!(Identity::decode(bytes), Err(InvalidIdentity::Corrupt(_))));
         }
     }

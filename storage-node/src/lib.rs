@@ -1,7 +1,7 @@
 //! A drive that can be trusted: chunks in a journal, found by an index, verified by everyone.
 //!
 //! ```text
-//! DriveDir   whose directory is this?   identity, secret, lock
+//! DriveDir   whose directory is this?   identity, lock
 //!    |
 //!  open      what does the journal hold, and does the index agree?
 //!    |
@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Where to look:
-//! - [`drive_dir`], [`identity`], [`secret`]: a drive's directory, what is in it, and who may use it; [`enlistment`]: its
+//! - [`drive_dir`], [`identity`]: a drive's directory, what is in it, and who may use it; [`enlistment`]: its
 //!   node's part in the log
 //! - [`drive`]: the store itself; `drive/write.rs` says what happens before a put is acknowledged
 //! - [`reconcile`]: a start: the journal is the truth, the index follows
@@ -43,7 +43,6 @@ mod name_locks;
 pub mod options;
 pub mod reconcile;
 pub mod scrub;
-pub mod secret;
 pub mod stats;
 mod verify;
 
@@ -55,5 +54,4 @@ pub use identity::{Formation, Identity, Slot};
 pub use options::{DriveOptions, IndexKind};
 pub use reconcile::{OpenError, OpenReport};
 pub use scrub::{DamageSink, Scrub, ScrubConfig, ScrubProgress};
-pub use secret::ClusterSecret;
 pub use stats::{Accounts, DriveStats, Load};

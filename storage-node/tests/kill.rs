@@ -17,7 +17,7 @@ use cairn_core::entropy::SystemEntropy;
 use cairn_core::{ChunkName, ChunkStore as _, Clock as _, ClusterId, DriveId, NodeId};
 use cairn_journal::files::real::RealFiles;
 use cairn_storage_node::conformance::{assert_holds, name, record};
-use cairn_storage_node::{ClusterSecret, Drive, DriveDir, DriveOptions, Formation, Identity};
+use cairn_storage_node::{Drive, DriveDir, DriveOptions, Formation, Identity};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -154,7 +154,7 @@ fn what_was_acknowledged_survives_kill_9() {
         created: SystemClock::start().wall(),
         slot: None,
     };
-    drop(DriveDir::format(RealFiles::shared(), &path, identity, &ClusterSecret::draw(&SystemEntropy)).unwrap());
+    drop(DriveDir::format(RealFiles::shared(), &path, identity).unwrap());
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
     let mut known = BTreeMap::new();
     let mut acknowledged = 0;

@@ -11,6 +11,7 @@ mod encryption;
 mod exposure;
 mod full;
 mod history;
+mod key_files;
 mod kill;
 mod leaving;
 mod life;

@@ -366,7 +366,7 @@ async fn a_machine_becomes_the_first_node_of_a_cluster_with_everything_on_it() {
     let init = || {
         let mut command = Command::new(CAIRN);
         command.args(["init", "--listen", &address(ports[0]), "--s3", &address(ports[1]), "--out"]).arg(at("etc"));
-        command.arg("--from-server").args(&drives).output().unwrap()
+        command.arg("--state").arg(at("state")).arg("--from-server").args(&drives).output().unwrap()
     };
     assert!(!init().status.success(), "the machine still runs");
     server.stop();

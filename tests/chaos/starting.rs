@@ -76,7 +76,7 @@ fn foreign_unwritable_and_damaged_directories() {
     let kept = fs::read(&json).unwrap();
     fs::write(&json, b"{\"format\": ").unwrap();
     refused(&launch, &["drive-3"]);
-    let newer = String::from_utf8(kept.clone()).unwrap().replacen("\"format\": 1", "\"format\": 999", 1);
+    let newer = String::from_utf8(kept.clone()).unwrap().replacen("\"format\": 2", "\"format\": 999", 1);
     assert_ne!(newer.as_bytes(), kept, "the format stands in drive.json");
     fs::write(&json, newer).unwrap();
     refused(&launch, &["drive-3", "999"]);

@@ -7,9 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn::assembly::root_key::RootKeySources;
 use cairn::assembly::{Assembly, Parts};
 use cairn::dev::directories;
 use cairn::history::History;
+use cairn::node::cluster_file::ClusterFile;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{Clock, Elapsed, Entropy, WallTime};
 use cairn_gateway::GatewayConfig;
@@ -130,7 +132,18 @@ impl World {
             shell: Shell::Task,
             history: History::default(),
         };
-        Assembly::start(parts, Self::dir(), &plan, None, RepairConfig::default(), GatewayConfig::default()).await
+        // The cluster file is on the system disk, which the simulation does not fail.
+        let (cluster, root_key) = (ClusterFile::draw(&*SeededEntropy::new(1)), RootKeySources::default());
+        Assembly::start(
+            parts,
+            Self::dir(),
+            &plan,
+            &cluster,
+            root_key,
+            RepairConfig::default(),
+            GatewayConfig::default(),
+        )
+        .await
     }
 
     async fn work(&mut self, assembly: Assembly, faults: bool) {

@@ -4,8 +4,10 @@
 //! ```text
 //! POST   /.cairn/v1/users        -> 201 {"id", "access_key", "secret_key"}: the only time the secret is told
 //! GET    /.cairn/v1/users        -> 200 [{"id", "access_key"}]
+//! POST   /.cairn/v1/users/KEY    -> 201, the same with a new secret for an existing user
 //! DELETE /.cairn/v1/users/KEY    -> 204; what the user owns stays
 //! ```
+//! A key that cannot be decrypted is listed with `"undecryptable": true`. Such a root key is listed too, and can be removed.
 
 use core::ops::ControlFlow;
 use std::sync::Arc;
@@ -54,12 +56,18 @@ struct Told<'a> {
     access_key: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     secret_key: Option<&'a str>,
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    undecryptable: bool,
 }
 
 type Answer = (StatusCode, Bytes);
 
 fn failed(error: impl core::fmt::Display) -> Answer {
     told(StatusCode::SERVICE_UNAVAILABLE, &serde_json::json!({ "error": error.to_string() }))
+}
+
+fn no_such_user() -> Answer {
+    told(StatusCode::NOT_FOUND, &serde_json::json!({ "error": "no such user" }))
 }
 
 fn told(status: StatusCode, value: &impl Serialize) -> Answer {
@@ -77,6 +85,7 @@ impl Users {
     pub async fn call(&self, method: &Method, key: &str) -> Answer {
         match (method, key) {
             (&Method::POST, "") => self.make().await,
+            (&Method::POST, key) => self.reissue(key).await,
             (&Method::GET, "") => self.list().await,
             (&Method::DELETE, key) if !key.is_empty() => self.remove(key).await,
             _ => told(StatusCode::NOT_FOUND, &serde_json::json!({ "error": "no such question about users" })),
@@ -84,10 +93,33 @@ impl Users {
     }
 
     async fn make(&self) -> Answer {
-        let mut drawn = Zeroizing::new([0; 40]);
+        let mut drawn = [0; 10];
+        self.entropy.fill(&mut drawn);
+        self.issue(format!("CAIRN{}", hex::encode_upper(drawn))).await
+    }
+
+    /// Gives an existing user a new secret. The user id, and so what the user owns, stays the same.
+    async fn reissue(&self, key: &str) -> Answer {
+        match self.find(key).await {
+            Ok(row) if !row.root => self.issue(key.to_owned()).await,
+            Ok(_) => no_such_user(),
+            Err(answer) => answer,
+        }
+    }
+
+    async fn find(&self, key: &str) -> Result<AccessKeyRow, Answer> {
+        let view = self.client.read().await.map_err(failed)?;
+        AccessKeyRow::get(&view, &key.to_owned()).map_err(failed)?.ok_or_else(no_such_user)
+    }
+
+    fn is_undecryptable(&self, key: &str, row: &AccessKeyRow) -> bool {
+        self.sealer.open(key, &row.sealed_secret).is_err()
+    }
+
+    async fn issue(&self, access_key: String) -> Answer {
+        let mut drawn = Zeroizing::new([0; 30]);
         self.entropy.fill(&mut *drawn);
-        let access_key = format!("CAIRN{}", hex::encode_upper(&drawn[..10]));
-        let secret_key = Zeroizing::new(BASE64.encode(&drawn[10..]));
+        let secret_key = Zeroizing::new(BASE64.encode(&drawn[..]));
         let sealed_secret = match self.sealer.seal(&access_key, &secret_key, &*self.entropy) {
             Ok(sealed) => sealed.into(),
             Err(error) => return failed(error),
@@ -96,7 +128,8 @@ impl Users {
         match self.client.propose(vec![operation]).await {
             Ok(outcomes) if outcomes == [Outcome::Done] => {
                 let id = user_id(self.cluster, &access_key);
-                told(StatusCode::CREATED, &Told { id, access_key: &access_key, secret_key: Some(&secret_key) })
+                let user = Told { id, access_key: &access_key, secret_key: Some(&secret_key), undecryptable: false };
+                told(StatusCode::CREATED, &user)
             }
             Ok(outcomes) => failed(format!("the key was not taken: {outcomes:?}")),
             Err(error) => failed(error),
@@ -110,31 +143,30 @@ impl Users {
         };
         let mut keys = Vec::new();
         let scanned = AccessKeyRow::scan(&view, &[Table::AccessKey as u8], |key, row| {
-            if !row.root {
-                keys.push(key);
+            let undecryptable = self.is_undecryptable(&key, &row);
+            if !row.root || undecryptable {
+                keys.push((key, undecryptable));
             }
             if keys.len() < LISTED_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         if let Err(error) = scanned {
             return failed(error);
         }
-        let users = keys.iter().map(|key| Told { id: user_id(self.cluster, key), access_key: key, secret_key: None });
+        let users = keys.iter().map(|&(ref key, undecryptable)| Told {
+            id: user_id(self.cluster, key),
+            access_key: key,
+            secret_key: None,
+            undecryptable,
+        });
         told(StatusCode::OK, &users.collect::<Vec<_>>())
     }
 
     async fn remove(&self, key: &str) -> Answer {
-        let view = match self.client.read().await {
-            Ok(view) => view,
-            Err(error) => return failed(error),
-        };
-        let row = match AccessKeyRow::get(&view, &key.to_owned()) {
-            Ok(row) => row,
-            Err(error) => return failed(error),
-        };
-        if row.is_none_or(|row| row.root) {
-            return told(StatusCode::NOT_FOUND, &serde_json::json!({ "error": "no such user" }));
+        match self.find(key).await {
+            Ok(row) if !row.root || self.is_undecryptable(key, &row) => {}
+            Ok(_) => return no_such_user(),
+            Err(answer) => return answer,
         }
-        drop(view);
         match self.client.propose(vec![Operation::RemoveAccessKey { id: key.to_owned() }]).await {
             Ok(outcomes) if outcomes == [Outcome::Done] => (StatusCode::NO_CONTENT, Bytes::new()),
             Ok(outcomes) => failed(format!("the key was not removed: {outcomes:?}")),

@@ -5,13 +5,16 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use cairn_core::entropy::SystemEntropy;
+use cairn_journal::files::real::RealFiles;
+use cairn_storage_node::{DirError, DriveDir, Inspect};
 
 use super::ports::Port;
 use crate::config_file::FileError;
 use crate::credentials::{Credentials, CredentialsError};
 use crate::history::History;
+use crate::key_files;
 use crate::master_keys::{self, KeyFileError};
-use crate::node::cluster_file::{ClusterFile, ClusterFileError};
+use crate::node::cluster_file::ClusterFileError;
 use crate::node::config::{NodeConfig, Patience, Role};
 
 /// What a person has said that stands in each node's file: whether signatures of version 2 are accepted, how much of the log is
@@ -65,6 +68,9 @@ pub enum LayoutError {
     /// The cluster's file cannot be used.
     #[error(transparent)]
     Cluster(#[from] ClusterFileError),
+    /// A drive has an unsupported format.
+    #[error(transparent)]
+    Drive(#[from] DirError),
     /// A node's file cannot be used.
     #[error(transparent)]
     Config(#[from] FileError),
@@ -117,10 +123,8 @@ fn cluster_path(dir: &Path) -> PathBuf {
 
 /// How many processes a directory was made for; none where it was not made for several.
 pub fn formed_with(dir: &Path) -> Option<u16> {
-    if !cluster_path(dir).exists() {
-        return None;
-    }
-    let made = (1..=u16::MAX).take_while(|&number| node_dir(dir, number).join("node.toml").exists()).count();
+    let exists = |number: &u16| node_dir(dir, *number).join("node.toml").exists() || drive_dir(dir, *number).exists();
+    let made = (1..=u16::MAX).take_while(exists).count();
     u16::try_from(made).ok().filter(|&made| made > 0)
 }
 
@@ -148,11 +152,21 @@ impl Layout {
             return Err(LayoutError::OtherNumber { dir: dir.to_owned(), made, asked });
         }
         let demanded = Credentials::from_environment()?;
+        let mut identities = Vec::new();
+        for number in 1..=asked {
+            match DriveDir::inspect(&RealFiles, &drive_dir(dir, number)) {
+                Ok(Inspect::Drive { identity, .. }) => identities.push(identity),
+                Err(error @ DirError::Older { .. }) => return Err(error.into()),
+                // Any other problem concerns one node, which reports it.
+                _ => {}
+            }
+        }
         make_directory(dir)?;
         let lock = lock(dir)?;
         let s3 = Port::consecutive(listen, asked)?;
-        if !cluster_path(dir).exists() {
-            ClusterFile::draw(&*SystemEntropy::shared()).write(&cluster_path(dir))?;
+        // With no drive yet, an existing file is that of an interrupted first start.
+        if !identities.is_empty() || !cluster_path(dir).exists() {
+            key_files::load_or_create_cluster_file(dir, identities, &SystemEntropy)?;
         }
         // Before anything is formed with it: a key that was only in the log and in no file would lock its owner out.
         let credentials = match (demanded, Credentials::read(dir)?) {
@@ -203,8 +217,7 @@ fn drive_dir(dir: &Path, number: u16) -> PathBuf {
 }
 
 fn make_directory(dir: &Path) -> Result<(), LayoutError> {
-    use std::os::unix::fs::DirBuilderExt;
-    let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    let made = key_files::create_directory(dir, 0o700);
     made.map_err(|source| LayoutError::File { path: dir.to_owned(), source })
 }
 
@@ -244,6 +257,7 @@ fn write_config(place: &NodePlace, inside: &[Port], (signature_v2, history): Sai
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::cluster_file::ClusterFile;
 
     const ANY: &str = "127.0.0.1:0";
 

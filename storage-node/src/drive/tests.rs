@@ -22,7 +22,6 @@ use tokio::runtime::Runtime;
 use super::*;
 use crate::identity::{Formation, Identity};
 use crate::options::IndexKind;
-use crate::secret::ClusterSecret;
 
 const DRIVE: DriveId = DriveId(0xD);
 
@@ -51,8 +50,7 @@ fn format(files: Arc<dyn Files>, path: &Path) -> Arc<DriveDir> {
         created: WallTime(3),
         slot: None,
     };
-    let secret = ClusterSecret::draw(&*SeededEntropy::new(4));
-    Arc::new(DriveDir::format(files, path, identity, &secret).unwrap())
+    Arc::new(DriveDir::format(files, path, identity).unwrap())
 }
 
 fn open(dir: Arc<DriveDir>, options: &DriveOptions, seed: u64) -> Result<Arc<Drive>, OpenError> {

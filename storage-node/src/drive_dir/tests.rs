@@ -3,7 +3,6 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use cairn_core::entropy::SeededEntropy;
 use cairn_core::{NodeId, WallTime};
 use cairn_journal::files::faulty::{FaultPlan, FaultyFiles, Operation};
 use cairn_journal::files::real::RealFiles;
@@ -20,10 +19,6 @@ fn identity(cluster: u128, drive: u64) -> Identity {
         created: WallTime(5),
         slot: None,
     }
-}
-
-fn secret() -> ClusterSecret {
-    ClusterSecret::draw(&*SeededEntropy::new(3))
 }
 
 /// Runs a test over a real filesystem and over the simulated one.
@@ -53,7 +48,7 @@ fn a_drive_is_formatted_found_again_and_marked() {
     over_both(|files, base| {
         let path = base.join("some/drive");
         assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), Inspect::Missing);
-        let dir = DriveDir::format(files.clone(), &path, identity(1, 7), &secret()).unwrap();
+        let dir = DriveDir::format(files.clone(), &path, identity(1, 7)).unwrap();
         assert_eq!(dir.identity(), identity(1, 7));
         dir.require(ClusterId(1), Some(DriveId(7))).unwrap();
         dir.mark_formed().unwrap();
@@ -64,7 +59,6 @@ fn a_drive_is_formatted_found_again_and_marked() {
         assert_eq!(found, Inspect::Drive { identity: formed, unknown: vec![] });
         let dir = DriveDir::open(files.clone(), &path).unwrap();
         assert_eq!(dir.identity(), formed);
-        assert_eq!(*dir.secret(), secret());
         for room in [dir.chunks(), dir.log(), dir.runs(), dir.index()] {
             assert!(names(&*files, &room).is_empty());
         }
@@ -79,17 +73,15 @@ fn only_missing_and_empty_directories_are_formatted() {
         assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), Inspect::Empty);
         assert!(matches!(DriveDir::open(files.clone(), &path), Err(DirError::NotADrive(_))));
         assert_eq!(names(&*files, &path), ["lost+found"], "not so much as a lock file is left behind");
-        drop(DriveDir::format(files.clone(), &path, identity(1, 1), &secret()).unwrap());
-        let again = DriveDir::format(files.clone(), &path, identity(1, 2), &secret());
+        drop(DriveDir::format(files.clone(), &path, identity(1, 1)).unwrap());
+        let again = DriveDir::format(files.clone(), &path, identity(1, 2));
         assert!(matches!(again, Err(DirError::AlreadyADrive { drive: DriveId(1), .. })), "{again:?}");
 
         let path = base.join("foreign");
         files.create_dir_all(&path).unwrap();
         put_file(&*files, &path.join("thesis.txt"), b"the only copy");
         assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), Inspect::Foreign(vec!["thesis.txt".to_owned()]));
-        for refused in
-            [DriveDir::format(files.clone(), &path, identity(1, 3), &secret()), DriveDir::open(files.clone(), &path)]
-        {
+        for refused in [DriveDir::format(files.clone(), &path, identity(1, 3)), DriveDir::open(files.clone(), &path)] {
             let error = refused.unwrap_err();
             assert!(matches!(error, DirError::Foreign { .. }), "{error}");
             assert!(error.to_string().contains("thesis.txt"), "{error}");
@@ -106,11 +98,11 @@ fn only_missing_and_empty_directories_are_formatted() {
 fn a_drive_that_lost_its_identity_is_no_empty_directory() {
     over_both(|files, base| {
         let path = base.join("drive");
-        drop(DriveDir::format(files.clone(), &path, identity(1, 1), &secret()).unwrap());
+        drop(DriveDir::format(files.clone(), &path, identity(1, 1)).unwrap());
         put_file(&*files, &path.join("chunks").join("0000000001.segment"), b"precious");
         files.remove(&path.join("drive.json")).unwrap();
         assert!(matches!(DriveDir::inspect(&*files, &path).unwrap(), Inspect::Corrupt(_)));
-        let refused = DriveDir::format(files.clone(), &path, identity(1, 2), &secret());
+        let refused = DriveDir::format(files.clone(), &path, identity(1, 2));
         assert!(matches!(refused, Err(DirError::Corrupt { .. })));
     });
 }
@@ -119,38 +111,20 @@ fn a_drive_that_lost_its_identity_is_no_empty_directory() {
 fn damaged_and_newer_identities_are_refused() {
     over_both(|files, base| {
         let path = base.join("drive");
-        drop(DriveDir::format(files.clone(), &path, identity(1, 1), &secret()).unwrap());
+        drop(DriveDir::format(files.clone(), &path, identity(1, 1)).unwrap());
         let json = path.join("drive.json");
         for damaged in [&b""[..], b"{\"format\":1", &identity(1, 1).encode()[..100], &[b' '; 5000]] {
             put_file(&*files, &json, damaged);
             assert!(matches!(DriveDir::inspect(&*files, &path).unwrap(), Inspect::Corrupt(_)));
             let error = DriveDir::open(files.clone(), &path).unwrap_err();
             assert!(matches!(error, DirError::Corrupt { .. }), "{error}");
-            let error = DriveDir::format(files.clone(), &path, identity(1, 2), &secret()).unwrap_err();
+            let error = DriveDir::format(files.clone(), &path, identity(1, 2)).unwrap_err();
             assert!(matches!(error, DirError::Corrupt { .. }), "{error}");
         }
-        put_file(&*files, &json, b"{\"format\": 2, \"shape\": \"unknown\"}");
-        assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), Inspect::Newer(2));
+        put_file(&*files, &json, b"{\"format\": 3, \"shape\": \"unknown\"}");
+        assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), Inspect::Newer(3));
         let error = DriveDir::open(files.clone(), &path).unwrap_err();
-        assert!(error.to_string().contains("format 2, this release knows up to 1"), "{error}");
-    });
-}
-
-#[test]
-fn a_missing_or_damaged_secret_is_refused_by_name() {
-    over_both(|files, base| {
-        let path = base.join("drive");
-        drop(DriveDir::format(files.clone(), &path, identity(1, 1), &secret()).unwrap());
-        for damaged in [Some(&b"beef\n"[..]), Some(&[b'a'; 9000]), None] {
-            match damaged {
-                Some(content) => put_file(&*files, &path.join("secret"), content),
-                None => files.remove(&path.join("secret")).unwrap(),
-            }
-            match DriveDir::open(files.clone(), &path).unwrap_err() {
-                DirError::Corrupt { file, .. } => assert_eq!(file, path.join("secret")),
-                other => panic!("{other}"),
-            }
-        }
+        assert!(error.to_string().contains("format 3, this release knows up to 2"), "{error}");
     });
 }
 
@@ -158,7 +132,7 @@ fn a_missing_or_damaged_secret_is_refused_by_name() {
 fn a_second_process_is_kept_out() {
     over_both(|files, base| {
         let path = base.join("drive");
-        let first = DriveDir::format(files.clone(), &path, identity(1, 1), &secret()).unwrap();
+        let first = DriveDir::format(files.clone(), &path, identity(1, 1)).unwrap();
         let error = DriveDir::open(files.clone(), &path).unwrap_err();
         assert!(matches!(&error, DirError::Locked(locked) if *locked == path), "{error}");
         assert!(error.to_string().contains(&path.display().to_string()), "the message names the path: {error}");
@@ -170,7 +144,7 @@ fn a_second_process_is_kept_out() {
 #[test]
 fn other_drives_and_other_clusters_are_refused() {
     over_both(|files, base| {
-        let dir = DriveDir::format(files.clone(), &base.join("drive"), identity(1, 1), &secret()).unwrap();
+        let dir = DriveDir::format(files.clone(), &base.join("drive"), identity(1, 1)).unwrap();
         dir.require(ClusterId(1), None).unwrap();
         assert!(matches!(
             dir.require(ClusterId(2), Some(DriveId(1))),
@@ -187,7 +161,7 @@ fn other_drives_and_other_clusters_are_refused() {
 fn unknown_files_beside_a_drive_are_reported_and_left() {
     over_both(|files, base| {
         let path = base.join("drive");
-        drop(DriveDir::format(files.clone(), &path, identity(1, 1), &secret()).unwrap());
+        drop(DriveDir::format(files.clone(), &path, identity(1, 1)).unwrap());
         put_file(&*files, &path.join("notes"), b"mine");
         put_file(&*files, &path.join("drive.json.new"), b"left by a crash");
         let dir = DriveDir::open(files.clone(), &path).unwrap();
@@ -198,14 +172,12 @@ fn unknown_files_beside_a_drive_are_reported_and_left() {
 }
 
 #[test]
-fn nobody_else_may_read_the_secret() {
+fn identity_is_readable_by_its_owner_only() {
     let base = TempDir::new().unwrap();
     let path = base.path().join("drive");
-    drop(DriveDir::format(RealFiles::shared(), &path, identity(1, 1), &secret()).unwrap());
-    for file in ["secret", "drive.json"] {
-        let mode = std::fs::metadata(path.join(file)).unwrap().permissions().mode();
-        assert_eq!(mode & 0o077, 0, "{file} has mode {mode:o}");
-    }
+    drop(DriveDir::format(RealFiles::shared(), &path, identity(1, 1)).unwrap());
+    let mode = std::fs::metadata(path.join("drive.json")).unwrap().permissions().mode();
+    assert_eq!(mode & 0o077, 0, "mode {mode:o}");
 }
 
 /// Cuts the power after each operation in turn, until there are no more; says how many there were.
@@ -233,26 +205,26 @@ fn a_power_cut_while_formatting_leaves_no_drive_or_a_whole_one() {
     let path = Path::new("/drive");
     let steps = with_power_cuts(
         |_| {},
-        |files| drop(DriveDir::format(files.shared(), path, identity(1, 1), &secret())),
+        |files| drop(DriveDir::format(files.shared(), path, identity(1, 1))),
         |files| match DriveDir::inspect(files, path).unwrap() {
             Inspect::Missing | Inspect::Empty => {
-                drop(DriveDir::format(files.shared(), path, identity(1, 2), &secret()).unwrap());
+                drop(DriveDir::format(files.shared(), path, identity(1, 2)).unwrap());
             }
             Inspect::Drive { identity: found, unknown } => {
                 assert_eq!((found, unknown), (identity(1, 1), vec![]));
-                assert_eq!(*DriveDir::open(files.shared(), path).unwrap().secret(), secret());
+                drop(DriveDir::open(files.shared(), path).unwrap());
             }
             other => panic!("{other:?}"),
         },
     );
-    assert!(steps > 8, "{steps} steps");
+    assert!(steps > 4, "{steps} steps");
 }
 
 #[test]
 fn a_power_cut_while_marking_leaves_the_old_mark_or_the_new_one() {
     let path = Path::new("/drive");
     let steps = with_power_cuts(
-        |files| drop(DriveDir::format(files.shared(), path, identity(1, 1), &secret()).unwrap()),
+        |files| drop(DriveDir::format(files.shared(), path, identity(1, 1)).unwrap()),
         |files| {
             if let Ok(dir) = DriveDir::open(files.shared(), path) {
                 drop(dir.mark_formed());
@@ -273,8 +245,8 @@ fn every_directory_that_is_made_is_made_durable_in_the_one_above() {
         files.create_dir_all(Path::new("/base")).unwrap();
         files.fail_next(Operation::SyncDir, above);
         let path = Path::new("/base/some/more/drive");
-        let refused = DriveDir::format(files.shared(), path, identity(1, 1), &secret());
+        let refused = DriveDir::format(files.shared(), path, identity(1, 1));
         assert!(matches!(refused, Err(DirError::Io { path, .. }) if path == Path::new(above)), "{above}");
-        DriveDir::format(files.shared(), path, identity(1, 1), &secret()).unwrap();
+        DriveDir::format(files.shared(), path, identity(1, 1)).unwrap();
     }
 }

@@ -14,7 +14,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::*;
 use crate::conformance::{name, record};
-use crate::{ClusterSecret, Drive, DriveDir, DriveOptions, Formation, Identity};
+use crate::{Drive, DriveDir, DriveOptions, Formation, Identity};
 
 const DRIVE: DriveId = DriveId(0xD);
 
@@ -60,7 +60,7 @@ fn disk() -> FaultyFiles {
         created: WallTime(3),
         slot: None,
     };
-    drop(DriveDir::format(files.shared(), &path(), identity, &ClusterSecret::draw(&*SeededEntropy::new(4))).unwrap());
+    drop(DriveDir::format(files.shared(), &path(), identity).unwrap());
     files
 }
 

@@ -115,7 +115,18 @@ impl Site {
         text
     }
 
-    /// The same for what must be refused: in one line, with these words.
+    /// Repeats a command until it succeeds, for commands that need a node that is still starting.
+    pub fn must_eventually(&mut self, machine: &str, command: &str) {
+        let began = Instant::now();
+        while let (text, code) = self.run(machine, command)
+            && code != 0
+        {
+            assert!(began.elapsed() < PATIENCE, "{machine}$ {command}\n{text}");
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    /// Runs a command that must be refused: in one line, with these words.
     pub fn refused(&mut self, machine: &str, command: &str, words: &[&str]) {
         let (said, code) = self.run(machine, command);
         assert!(code == 1 && said.trim_end().lines().count() == 1, "{machine}$ {command}\n{said}");
@@ -213,6 +224,12 @@ impl Site {
             drop(child.kill());
             panic!("{machine} does not serve: {first:?}, {:?}", child.wait());
         }
+        assert!(self.running.insert(machine.to_owned(), child).is_none(), "{machine} runs already");
+    }
+
+    /// Starts a node that cannot serve before other nodes are started.
+    pub fn start_without_waiting(&mut self, machine: &str) {
+        let child = self.spawn(machine, &[], Stdio::inherit());
         assert!(self.running.insert(machine.to_owned(), child).is_none(), "{machine} runs already");
     }
 

@@ -13,6 +13,7 @@ use cairn::assembly::{Assembly, Parts};
 use cairn::credentials::Credentials;
 use cairn::history::History;
 use cairn::node::cluster_file::ClusterFile;
+use cairn::node::cluster_secret::ClusterSecret;
 use cairn::ties::Hearing;
 use cairn::ties::doorkeeper::Doorkeeper;
 use cairn_cluster::Detection;
@@ -26,7 +27,6 @@ use cairn_journal::files::faulty::{FaultPlan, FaultyFiles, Operation, Snapshot};
 use cairn_metadata::{MetadataNode, SessionPolicy};
 use cairn_repair::RepairConfig;
 use cairn_rows::MemoryOverlays;
-use cairn_storage_node::ClusterSecret;
 use sha2::{Digest, Sha256};
 use tokio::time::sleep;
 

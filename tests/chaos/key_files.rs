@@ -1,0 +1,307 @@
+//! Key files: a stolen drive contains no credentials, and losing the key files costs access keys but no objects.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use cairn::credentials::Credentials;
+use cairn::node::cluster_file::ClusterFile;
+use cairn_harness::server::{Launch, Server};
+use cairn_harness::{Cluster, S3, Site};
+use memchr::memmem;
+use rustix::process::Signal;
+
+use crate::CAIRN;
+
+const USERS: &str = "/.cairn/v1/users";
+
+/// Every file below a directory, in a stable order.
+fn files_below(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let mut files: Vec<_> =
+        entries.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect();
+    files.sort();
+    files
+}
+
+/// Every word of 64 hexadecimal digits in a text.
+fn secrets_in(text: &[u8]) -> Vec<String> {
+    let words = text.split(|byte| !byte.is_ascii_hexdigit()).filter(|word| word.len() == 64);
+    words.map(|word| String::from_utf8(word.to_vec()).unwrap()).collect()
+}
+
+/// Reads every byte of a drive. It must contain none of the secrets, neither as text nor as bytes.
+fn assert_no_secret_on(drive: &Path, secrets: &[String], key: &Credentials) {
+    let mut needles = vec![key.secret_key.clone().into_bytes()];
+    for secret in secrets {
+        needles.push(secret.clone().into_bytes());
+        needles.extend(hex::decode(secret).ok());
+    }
+    let mut saw_metadata = false;
+    for file in files_below(drive) {
+        let bytes = fs::read(&file).unwrap();
+        saw_metadata |= memmem::find(&bytes, key.access_key.as_bytes()).is_some();
+        assert!(needles.iter().all(|needle| memmem::find(&bytes, needle).is_none()), "{}", file.display());
+    }
+    assert!(saw_metadata, "the scan did not see the log of {}", drive.display());
+}
+
+fn credentials_of(answer: &[u8]) -> Credentials {
+    serde_json::from_slice(answer).unwrap()
+}
+
+/// Creates a user who owns the object `films/title`.
+async fn user_with_an_object(endpoint: &str, root: &Credentials) -> Credentials {
+    let made = S3::new(endpoint, root.clone()).request("POST", USERS, "", &[], Bytes::new()).await.ok();
+    let s3 = S3::new(endpoint, credentials_of(&made));
+    s3.make_bucket("films").await.ok();
+    s3.put("films", "title", "content".into()).await.ok();
+    credentials_of(&made)
+}
+
+/// The status with which this key is answered when it reads `films/title`.
+async fn read_status(endpoint: &str, key: &Credentials) -> u16 {
+    let answer = S3::new(endpoint, key.clone()).get("films", "title").await;
+    let status = answer.status().unwrap();
+    if status == 200 {
+        assert_eq!(answer.ok(), "content");
+    }
+    status
+}
+
+fn undecryptable_keys(server: &Server) -> serde_json::Value {
+    let status: serde_json::Value = serde_json::from_str(&server.ask(&["status", "--json"]).0).unwrap();
+    status["undecryptable_access_keys"].clone()
+}
+
+fn one_drive_server(home: &Path) -> (Launch, PathBuf, PathBuf) {
+    let (state, drive) = (home.join("state"), home.join("disk"));
+    (Launch::server(CAIRN, &state, std::slice::from_ref(&drive)), state, drive)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn drive_of_a_standalone_server_contains_no_secret() {
+    let home = tempfile::tempdir().unwrap();
+    let (server, _, disk) = one_drive_server(home.path());
+    let dev = Launch::dev(CAIRN, &home.path().join("dev")).args(&["--drives", "1"]);
+    for (launch, drive) in [(server.args(&["--form"]), disk), (dev, home.path().join("dev/drive-1"))] {
+        let server = launch.start();
+        let root = server.credentials();
+        let user = user_with_an_object(server.endpoint(), &root).await;
+        server.stop();
+        for name in ["cluster.json", "credentials.json"] {
+            assert_eq!(fs::metadata(launch.dir.join(name)).unwrap().permissions().mode() & 0o777, 0o600, "{name}");
+        }
+        let mut secrets = secrets_in(&fs::read(launch.dir.join("cluster.json")).unwrap());
+        assert!(!secrets.is_empty());
+        secrets.push(user.secret_key);
+        assert_no_secret_on(&drive, &secrets, &root);
+    }
+}
+
+#[test]
+fn stolen_drive_of_a_node_contains_no_secret_and_cannot_join() {
+    let home = tempfile::tempdir().unwrap();
+    let site = &mut Site::new(CAIRN, home.path());
+    site.form(&["one", "two"], "/srv/disk-1", &[]);
+    let root = Credentials::read(&site.path("one", "/etc/cairn")).unwrap().unwrap();
+    let cluster = ClusterFile::read(&site.path("one", "/etc/cairn/cluster.json")).unwrap().cluster;
+
+    // The thief tries everything that looks like a secret in the drive's small files, and the recovery command.
+    let stolen = site.path("thief", "/srv/disk-1");
+    fs::create_dir_all(stolen.parent().unwrap()).unwrap();
+    site.signal("one", Signal::STOP);
+    site.must("one", "cp -r /srv/disk-1 ../thief/srv");
+    site.signal("one", Signal::CONT);
+    let small = fs::read_dir(&stolen).unwrap().filter_map(|entry| fs::read(entry.unwrap().path()).ok());
+    let join = "cairn join /srv/fresh --listen 10.0.0.9:7000 --dir joined --seeds 10.0.0.1:7000 --cluster";
+    for secret in small.flat_map(|text| secrets_in(&text)) {
+        let text = format!(r#"{{"format": 1, "cluster": "{cluster}", "secret": "{secret}"}}"#);
+        site.must("thief", &format!("umask 077; echo '{text}' > guess.json"));
+        site.refused("thief", &format!("{join} guess.json"), &["another secret"]);
+    }
+    site.must("thief", "cairn init --recover /srv/disk-1 --listen 10.0.0.9:7000");
+    site.refused("thief", &format!("{join} /etc/cairn/cluster.json"), &["another secret"]);
+
+    // A rotation does not write the new secret to a drive either.
+    site.must("one", "cairn secret rotate");
+    let secrets = secrets_in(&fs::read(site.path("one", "/etc/cairn/cluster.json")).unwrap());
+    assert_eq!(secrets.len(), 3, "the cluster secret, the peer secret and a retired handshake key");
+    for machine in ["one", "two"] {
+        site.kill(machine);
+        assert_no_secret_on(&site.path(machine, "/srv/disk-1"), &secrets, &root);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn missing_or_wrong_key_file_destroys_nothing() {
+    let home = tempfile::tempdir().unwrap();
+    let (launch, state, _) = one_drive_server(home.path());
+    let server = launch.clone().args(&["--form"]).start();
+    let root = server.credentials();
+    let user = user_with_an_object(server.endpoint(), &root).await;
+    server.stop();
+    let (file, backup) = (state.join("cluster.json"), home.path().join("backup"));
+    let right = fs::read_to_string(&file).unwrap();
+
+    // The whole state directory is missing, and the root key comes from the environment.
+    fs::rename(&state, &backup).unwrap();
+    let server = launch.clone().env("CAIRN_ROOT_ACCESS_KEY", "new").env("CAIRN_ROOT_SECRET_KEY", "new-secret").start();
+    assert_eq!(server.credentials().access_key, "new");
+    assert_eq!(read_status(server.endpoint(), &server.credentials()).await, 200);
+    for key in [&root, &user] {
+        assert_eq!(read_status(server.endpoint(), key).await, 403);
+    }
+    assert_eq!(undecryptable_keys(&server), 2);
+    for command in ["status", "doctor"] {
+        assert!(server.ask(&[command]).0.contains("2 access keys cannot be decrypted"), "{command}");
+    }
+    server.stop();
+    fs::remove_dir_all(&state).unwrap();
+    fs::rename(&backup, &state).unwrap();
+
+    // The file has the right cluster id and a wrong secret.
+    fs::write(&file, right.replace(&secrets_in(right.as_bytes())[0], &"7".repeat(64))).unwrap();
+    let server = launch.start();
+    assert_eq!(read_status(server.endpoint(), &root).await, 200, "credentials.json still has the root key");
+    assert_eq!(read_status(server.endpoint(), &user).await, 403);
+    server.stop();
+
+    // The file belongs to another cluster.
+    let cluster = ClusterFile::read(&file).unwrap().cluster.to_string();
+    fs::write(&file, right.replace(&cluster, &"7".repeat(32))).unwrap();
+    let (status, said) = launch.start_refused();
+    assert!(!status.success() && said.contains("cluster.json") && said.contains(&cluster), "{said}");
+
+    fs::write(&file, &right).unwrap();
+    let server = launch.start();
+    for key in [&root, &user] {
+        assert_eq!(read_status(server.endpoint(), key).await, 200);
+    }
+    assert_eq!(undecryptable_keys(&server), 1, "the root key that was set in between");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn undecryptable_keys_can_be_reissued_or_removed() {
+    let home = tempfile::tempdir().unwrap();
+    let (launch, state, _) = one_drive_server(home.path());
+    let server = launch.clone().args(&["--form"]).start();
+    let lost = server.credentials();
+    let user = user_with_an_object(server.endpoint(), &lost).await;
+    server.stop();
+    fs::remove_dir_all(&state).unwrap();
+    let server = launch.start();
+    let call =
+        async |method, key: &str| server.s3().request(method, &format!("{USERS}{key}"), "", &[], Bytes::new()).await;
+    let listed: Vec<serde_json::Value> = serde_json::from_slice(&call("GET", "").await.ok()).unwrap();
+    assert!(listed.len() == 2 && listed.iter().all(|key| key["undecryptable"] == true), "{listed:?}");
+
+    let reissued = credentials_of(&call("POST", &format!("/{}", user.access_key)).await.ok());
+    assert_eq!(read_status(server.endpoint(), &reissued).await, 200, "the user still owns the bucket");
+    assert_eq!(read_status(server.endpoint(), &user).await, 403);
+    for (method, key) in [("POST", &lost), ("POST", &server.credentials()), ("DELETE", &server.credentials())] {
+        assert_eq!(call(method, &format!("/{}", key.access_key)).await.status(), Some(404), "{method} of a root key");
+    }
+    call("DELETE", &format!("/{}", lost.access_key)).await.ok();
+    assert_eq!(undecryptable_keys(&server), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_survives_the_loss_of_one_and_of_all_key_files() {
+    let home = tempfile::tempdir().unwrap();
+    let site = &mut Site::new(CAIRN, home.path()).with_grace(600);
+    let token = site.form(&["one", "two", "three"], "/srv/disk-1", &[]);
+    let endpoints = [1, 2, 3].map(|number| site.address(&format!("http://10.0.0.{number}:9000")));
+    let root = Credentials::read(&site.path("one", "/etc/cairn")).unwrap().unwrap();
+    let user = user_with_an_object(&endpoints[0], &root).await;
+
+    site.stop("three");
+    fs::remove_file(site.path("three", "/etc/cairn/cluster.json")).unwrap();
+    let said = site.start_refused("three");
+    assert!(said.contains("cairn secret renew") && said.contains("cairn init --recover"), "{said}");
+    site.must("three", &format!("cairn secret renew --token {token}"));
+    site.start("three");
+    assert_eq!(read_status(&endpoints[2], &user).await, 200);
+
+    for machine in ["one", "two", "three"] {
+        site.kill(machine);
+        fs::remove_dir_all(site.path(machine, "/etc")).unwrap();
+    }
+    site.must("one", "CAIRN_ROOT_ACCESS_KEY=new CAIRN_ROOT_SECRET_KEY=new-secret cairn init --recover /srv/disk-1 --listen 10.0.0.1:7000");
+    site.start_without_waiting("one");
+    let token = site.must("one", "cairn node token").trim().to_owned();
+    for (machine, number) in [("two", 2), ("three", 3)] {
+        let join = format!("cairn join /srv/disk-1 --listen 10.0.0.{number}:7000 --token {token}");
+        site.must_eventually(machine, &join);
+        site.start(machine);
+    }
+    let new = Credentials::read(&site.path("three", "/etc/cairn")).unwrap().unwrap();
+    assert_eq!(new.access_key, "new");
+    for (key, status) in [(&new, 200), (&root, 403), (&user, 403)] {
+        assert_eq!(read_status(&endpoints[2], key).await, status);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dev_processes_start_with_nothing_but_their_drives() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path().join("data");
+    let launch = Launch::dev(CAIRN, &dir);
+    let server = launch.clone().args(&["--processes", "2"]).start();
+    let root = server.credentials();
+    user_with_an_object(&cairn::ask::target::read_nodes(&dir).unwrap()[0].s3, &root).await;
+    server.stop();
+    assert_no_secret_on(&dir.join("node-1/drive-1"), &secrets_in(&fs::read(dir.join("cluster.json")).unwrap()), &root);
+    for file in ["cluster.json", "credentials.json", "master.keys", "node-1/node.toml", "node-2/node.toml"] {
+        fs::remove_file(dir.join(file)).unwrap();
+    }
+    let cluster = Cluster::of(launch, 2);
+    assert_eq!(read_status(&cluster.nodes()[1].s3, &Credentials::read(&dir).unwrap().unwrap()).await, 200);
+}
+
+#[test]
+fn key_files_inside_a_drive_are_refused() {
+    let home = tempfile::tempdir().unwrap();
+    let site = &mut Site::new(CAIRN, home.path());
+    let words = ["inside the drive", "/srv/disk-1"];
+    site.must("one", "mkdir /srv/disk-1; ln -s /srv/disk-1 /srv/link");
+    for dir in ["/srv/disk-1", "/srv/disk-1/keys/cairn", "/srv/link/keys", "/srv/absent/../disk-1/keys"] {
+        site.refused("one", &format!("cairn init /srv/disk-1 --listen 10.0.0.1:7000 --dir {dir}"), &words);
+        site.refused(
+            "one",
+            &format!("timeout 60 cairn server --form /srv/disk-1 --listen 127.0.0.1:0 --state {dir}"),
+            &words,
+        );
+    }
+    assert_eq!(site.must("one", "ls -A /srv/disk-1"), "", "a refused command writes nothing");
+
+    site.must("one", "cairn init /srv/disk-1 --listen 10.0.0.1:7000");
+    site.refused(
+        "one",
+        "cairn join /srv/disk-2 --listen 10.0.0.1:7001 --dir /srv/disk-1/keys --token $(cairn node token)",
+        &words,
+    );
+    site.refused("one", "timeout 60 cairn dev --listen 127.0.0.1:0 --dir /srv/disk-1/dev", &words);
+    site.must("one", "mv /etc/cairn/cluster.json /srv/disk-1/; ln -s /srv/disk-1/cluster.json /etc/cairn/");
+    site.refused("one", "timeout 60 cairn node --config /etc/cairn/node.toml", &words);
+}
+
+#[test]
+fn drive_of_the_previous_format_is_refused_untouched() {
+    let home = tempfile::tempdir().unwrap();
+    let site = &mut Site::new(CAIRN, home.path());
+    for drive in ["/srv/dev/drive-1", "/srv/many/node-1/drive-1", "/srv/many/node-2/drive-2"] {
+        site.must("one", &format!("mkdir -p {drive}; echo '{{\"format\": 1}}' > {drive}/drive.json"));
+    }
+    let before = files_below(home.path());
+    for command in [
+        "dev --dir /srv/dev",
+        "dev --dir /srv/many --processes 2",
+        "server /srv/dev/drive-1 --state /var/lib/cairn",
+        "init --recover /srv/dev/drive-1 --listen 10.0.0.1:7000",
+    ] {
+        site.refused("one", &format!("cairn {command}"), &["drive-1", "drive format 1", "no longer"]);
+    }
+    assert_eq!(files_below(home.path()), before);
+}
