@@ -226,6 +226,7 @@ impl Assembly {
         let credentials = root_key::settle(&parts, &core, &rooms, root_key, String::new()).await?;
         let client = core.node.client(SessionKind::Gateway).await?;
         let changes = topology::settle(&client, &rooms, &beginning).await?;
+        topology::record_location(&client, &rooms, None).await;
         rooms.mark_formed()?;
         let log_drives = log_drives(&parts, &rooms, &core, &client, None);
         let mut notices = changes.notices;

@@ -230,7 +230,7 @@ pub enum NodeCommand {
     ///
     /// Shows first what that means, and asks. The node goes on serving, and voting, until it is stopped.
     #[command(
-        after_help = "Examples:\n  cairn node drain 3f2a90cc41d7e6b8 --wait\n  cairn node drain 3f2a90cc41d7e6b8 --undo"
+        after_help = "Examples:\n  cairn node drain 10.0.0.2:7000 --wait\n  cairn node drain 10.0.0.2:7000 --undo"
     )]
     Drain(DrainArgs),
     /// Forget a node that is gone for good.
@@ -281,7 +281,7 @@ pub enum DriveCommand {
         after_help = "Examples:\n  cairn drive replace disk-3 /srv/disk-7 --dir /var/lib/cairn\n  cairn drive replace disk-a /srv/disk-c --endpoint http://10.0.0.1:9000    # a node of a cluster"
     )]
     Replace {
-        /// The old drive: its id, or what it is called in `cairn drive ls`.
+        /// The old drive: its path (in a cluster ADDRESS:PATH), a unique ending of the path, or its id.
         old: String,
         /// The directory of the fresh disk: there, and empty.
         new: PathBuf,
@@ -300,9 +300,9 @@ pub enum DriveCommand {
     )]
     Drain(DrainArgs),
     /// Say which disk a drive is: directory, filesystem, device, model and serial number, where the system tells.
-    #[command(after_help = "Example:\n  cairn drive identify disk-3")]
+    #[command(after_help = "Example:\n  cairn drive identify /srv/disk-3")]
     Identify {
-        /// The drive: its id, or what it is called in `cairn drive ls`.
+        /// The drive: its path (in a cluster ADDRESS:PATH), a unique ending of the path, or its id.
         drive: String,
         /// Which server.
         #[command(flatten)]
@@ -404,7 +404,7 @@ pub enum RaftCommand {
         args: RaftChangeArgs,
     },
     /// Have the leader hand the lead to another voter, and wait until it has.
-    #[command(after_help = "Example:\n  cairn raft transfer 17")]
+    #[command(after_help = "Example:\n  cairn raft transfer 10.0.0.2:7000")]
     Transfer(RaftChangeArgs),
     /// Say that the clock of a machine that votes alone is right.
     ///
@@ -417,9 +417,9 @@ pub enum RaftCommand {
 /// Which member is meant.
 #[derive(Debug, Args)]
 pub struct RaftChangeArgs {
-    /// The member's id, as `cairn raft status` shows it.
+    /// The member's id or the address of its node, as `cairn raft status` shows them.
     #[arg(value_name = "MEMBER")]
-    pub member: u64,
+    pub member: String,
     /// Which server is asked.
     #[command(flatten)]
     pub server: AdminArgs,

@@ -75,7 +75,7 @@ pub async fn run(args: &AdminArgs) -> anyhow::Result<Report> {
     let mut report = examine(&status);
     let found: Vec<Examined> = serde_json::from_slice(&ask::any(&targets, NODES_PATH, &*clock).await?)?;
     report.add(nodes::judge(&found));
-    report.add(expiry::judge(found.iter().map(|node| (&node.node, node.certificates)), clock.wall()));
+    report.add(expiry::judge(found.iter().map(|node| (node.name(), node.certificates)), clock.wall()));
     if args.endpoint.is_none() {
         let dir = args.dir.clone().unwrap_or_else(usual_directory);
         report.add((secrets::examine(&dir), secrets::shared_device_advice(&dir, &status)?.into_iter().collect()));

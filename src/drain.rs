@@ -18,6 +18,7 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::Admin;
+use crate::names::{FindDriveError, Names};
 use crate::node::finding::find;
 
 /// Where drives are drained: `GET` for the plan, `POST` to do it; `name`, `node` and `undo` in the query.
@@ -63,17 +64,12 @@ pub struct Asked {
 /// Why nothing is done.
 #[derive(Debug, thiserror::Error)]
 pub enum DrainError {
-    /// Nobody knows it.
-    #[error("no {what} is called {name}: see `cairn {what} ls`")]
-    Unknown {
-        /// `drive` or `node`.
-        what: &'static str,
-        /// What was asked for.
-        name: String,
-    },
-    /// Several drives are called that.
-    #[error("several drives are called {0}: name one by its id")]
-    Ambiguous(String),
+    /// The node has nothing to drain.
+    #[error("node {0} has no drive that is in use: see `cairn drive ls`")]
+    NoDrives(String),
+    /// The name does not identify one drive.
+    #[error(transparent)]
+    Find(#[from] FindDriveError),
     /// The others cannot do without it.
     #[error(transparent)]
     Cannot(#[from] CannotDrain),
@@ -92,7 +88,7 @@ impl DrainError {
     /// How it is told over HTTP.
     pub fn status(&self) -> StatusCode {
         match self {
-            Self::Unknown { .. } | Self::Ambiguous(_) => StatusCode::NOT_FOUND,
+            Self::NoDrives(_) | Self::Find(_) => StatusCode::NOT_FOUND,
             Self::Cannot(_) | Self::NotDraining(_) | Self::Refused(_) => StatusCode::CONFLICT,
             Self::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
         }
@@ -146,23 +142,14 @@ impl Asked {
     }
 
     /// The drives that are meant, of those that are in use.
-    fn drives(&self, known: &BTreeMap<DriveId, DriveRow>) -> Result<BTreeSet<DriveId>, DrainError> {
-        let there = || known.iter().filter(|(_, row)| row.state != DriveState::Removed);
-        let unknown = |what| DrainError::Unknown { what, name: self.name.clone() };
-        if self.node {
-            let used = |row: &DriveRow| matches!(row.state, DriveState::Active | DriveState::Draining);
-            let own = there().filter(|(_, row)| row.node.to_string() == self.name && used(row));
-            let own: BTreeSet<DriveId> = own.map(|(drive, _)| *drive).collect();
-            return if own.is_empty() { Err(unknown("node")) } else { Ok(own) };
+    fn drives(&self, known: &BTreeMap<DriveId, DriveRow>, names: &Names) -> Result<BTreeSet<DriveId>, DrainError> {
+        if !self.node {
+            return Ok([names.find_drive(&self.name, None)?.0].into());
         }
-        let called = |drive: &DriveId, row: &DriveRow| row.label == self.name || drive.to_string() == self.name;
-        let found: BTreeSet<DriveId> =
-            there().filter(|(drive, row)| called(drive, row)).map(|(drive, _)| *drive).collect();
-        match found.len() {
-            0 => Err(unknown("drive")),
-            1 => Ok(found),
-            _ => Err(DrainError::Ambiguous(self.name.clone())),
-        }
+        let used = |row: &DriveRow| matches!(row.state, DriveState::Active | DriveState::Draining);
+        let own = known.iter().filter(|(_, row)| row.node.to_string() == self.name && used(row));
+        let own: BTreeSet<DriveId> = own.map(|(drive, _)| *drive).collect();
+        if own.is_empty() { Err(DrainError::NoDrives(names.in_text(&self.name))) } else { Ok(own) }
     }
 }
 
@@ -214,11 +201,12 @@ impl Surroundings<'_> {
         }
         let view = self.client.read().await.map_err(|error| DrainError::Unavailable(error.to_string()))?;
         let known = drive_states(&view)?;
-        let mut meant = asked.drives(&known)?;
+        let names = Names::read(&view)?;
+        let mut meant = asked.drives(&known, &names)?;
         if asked.undo {
             meant.retain(|drive| known[drive].state == DriveState::Draining);
             if meant.is_empty() {
-                return Err(DrainError::NotDraining(asked.name.clone()));
+                return Err(DrainError::NotDraining(names.in_text(&asked.name)));
             }
         }
         let found = if asked.undo {
@@ -232,7 +220,7 @@ impl Surroundings<'_> {
             None => drain::speed(self.drives, &meant, self.clock).await,
         };
         let plan = DrainPlan {
-            drives: meant.iter().map(|drive| (drive.to_string(), known[drive].label.clone())).collect(),
+            drives: meant.iter().map(|drive| (drive.to_string(), names.drive(*drive))).collect(),
             undo: asked.undo,
             chunks: found.chunks,
             bytes: found.bytes,
@@ -266,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn drives_are_found_by_name_id_or_node() {
+    fn a_node_stands_for_its_drives_that_are_in_use() {
         let row = |node, label: &str, state| DriveRow {
             node: NodeId(node),
             weight: 1,
@@ -281,12 +269,9 @@ mod tests {
             (DriveId(3), row(2, "disk-1", DriveState::Active)),
             (DriveId(4), row(2, "disk-9", DriveState::Removed)),
         ]);
-        let found = |asked: Asked| asked.drives(&known);
-        assert_eq!(found(asked("disk-2", false)).unwrap(), BTreeSet::from([DriveId(2)]));
-        assert_eq!(found(asked(&DriveId(3).to_string(), false)).unwrap(), BTreeSet::from([DriveId(3)]));
-        assert_eq!(found(asked(&NodeId(1).to_string(), true)).unwrap(), BTreeSet::from([DriveId(1), DriveId(2)]));
-        assert!(matches!(found(asked("disk-1", false)), Err(DrainError::Ambiguous(_))));
-        assert!(matches!(found(asked("disk-9", false)), Err(DrainError::Unknown { .. })));
-        assert!(matches!(found(asked("disk-1", true)), Err(DrainError::Unknown { what: "node", .. })));
+        let found = |node| asked(&NodeId(node).to_string(), true).drives(&known, &Names::default());
+        assert_eq!(found(1).unwrap(), BTreeSet::from([DriveId(1), DriveId(2)]));
+        assert_eq!(found(2).unwrap(), BTreeSet::from([DriveId(3)]));
+        assert!(matches!(found(3), Err(DrainError::NoDrives(_))));
     }
 }

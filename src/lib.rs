@@ -21,6 +21,7 @@
 //! - [`profile`]: what storage classes ask for; [`zone`]: what fails together
 //! - [`secret`]: by what nodes know each other; [`progress`]: how far a command is
 //! - [`bucket`]: what buckets hold; [`unreadable`]: which objects cannot be read; [`placement`]: where the bytes of one are
+//! - [`names`]: nodes by address and drives by path
 //! - [`on_site`]: what only the node can do or say that has a drive
 //! - [`bench`]: a load on any S3 server, which the crate `cairn-bench` makes
 //! - [`credentials`]: the root key; [`key_files`]: where and how keys are stored; [`tls`]: the certificate
@@ -46,6 +47,7 @@ pub mod log;
 pub mod log_lines;
 pub mod master_keys;
 pub mod metrics;
+pub mod names;
 pub mod node;
 pub mod on_site;
 pub mod placement;

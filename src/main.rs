@@ -17,7 +17,7 @@ use cairn::cli::{
     PlacementCommand, ProfileCommand, RaftChangeArgs, RaftCommand, ScrubCommand, SecretCommand, ZoneCommand, help,
 };
 use cairn::node::making::Made;
-use cairn::raft::{self, Change};
+use cairn::raft::{self, Change, RaftStatus};
 use cairn::status::Status;
 use cairn::{
     audit, bench, bucket, dev, doctor, drain, log, log_lines, node, on_site, placement, profile, rebalance, repair,
@@ -206,12 +206,12 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             print(&args, &status, raft::command::show(&status))?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Raft(RaftCommand::Add(args)) => raft(&args, Change::Add(args.member)),
+        Command::Raft(RaftCommand::Add(args)) => raft(&args, Change::Add),
         Command::Raft(RaftCommand::Remove { fewer, args }) => {
-            raft(&args, Change::Remove { member: args.member, lowers: fewer })
+            raft(&args, |member| Change::Remove { member, lowers: fewer })
         }
-        Command::Raft(RaftCommand::Transfer(args)) => raft(&args, Change::Lead(args.member)),
-        Command::Raft(RaftCommand::BelieveClock(args)) => raft_change(&args, Change::BelieveClock),
+        Command::Raft(RaftCommand::Transfer(args)) => raft(&args, Change::Lead),
+        Command::Raft(RaftCommand::BelieveClock(args)) => raft_change(&args, |_| Ok(Change::BelieveClock)),
         Command::Drive(DriveCommand::Drain(args)) => drain(&args, false),
         Command::Drive(DriveCommand::Replace { old, new, server }) => change_drives(&server, Some(&old), &new),
         Command::Drive(DriveCommand::Add { new, server }) => change_drives(&server, None, &new),
@@ -265,11 +265,14 @@ fn profile(command: ProfileCommand) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn raft(args: &RaftChangeArgs, change: Change) -> anyhow::Result<ExitCode> {
-    raft_change(&args.server, change)
+fn raft(args: &RaftChangeArgs, change: impl FnOnce(u64) -> Change) -> anyhow::Result<ExitCode> {
+    raft_change(&args.server, |status| status.find(&args.member).map(change))
 }
 
-fn raft_change(args: &AdminArgs, change: Change) -> anyhow::Result<ExitCode> {
+fn raft_change(
+    args: &AdminArgs,
+    change: impl FnOnce(&RaftStatus) -> anyhow::Result<Change>,
+) -> anyhow::Result<ExitCode> {
     let status = asking()?.block_on(raft::command::change(args, change))?;
     print(args, &status, raft::command::show(&status))?;
     Ok(ExitCode::SUCCESS)

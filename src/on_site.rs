@@ -3,7 +3,7 @@
 //! ```text
 //! GET  /.cairn/v1/scrub                        -> every drive's scrub    any node -> all living nodes -> their own drives
 //! POST /.cairn/v1/scrub?bytes_per_second=&drive=  -> a pass begins now
-//! GET  /.cairn/v1/identify?drive=ID|LABEL      -> directory, filesystem, disk
+//! GET  /.cairn/v1/identify?drive=ID|PATH       -> directory, filesystem, disk
 //! ```
 
 pub mod command;
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use cairn_cluster::service::{Declined, Failure, Reply};
 use cairn_cluster::{Call, Class, Payload, Pool, ServiceId, Standing};
 use cairn_core::{ChunkStore as _, DriveId, NodeId};
-use cairn_machine::rows::topology::{DriveRow, DriveState};
+use cairn_machine::rows::topology::DriveRow;
 use cairn_machine::{RowError, RowSource};
 use cairn_repair::census::drive_states;
 use futures::future::join_all;
@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use self::disk::Disk;
 use crate::admin::{self, Admin};
+use crate::names::{FindDriveError, Names};
 use crate::status::engine::{self, Scrub};
 use crate::ties::control::ON_SITE;
 use crate::ties::telling::Telling;
@@ -66,7 +67,7 @@ pub struct OnSite {
     /// What a person calls it.
     #[serde(default)]
     pub label: String,
-    /// Its node.
+    /// The address of its node, or the id of a standalone server.
     #[serde(default)]
     pub node: String,
     /// How far its scrub is; none before the first pass.
@@ -207,14 +208,16 @@ pub async fn identify(admin: &Admin, asked: &str) -> (StatusCode, Bytes) {
 
 async fn answered(admin: &Admin, question: Question, only: Option<NodeId>) -> (StatusCode, Bytes) {
     let mut answers = admin.everywhere(question, only).await;
-    match drive_states(&admin.client.read_stale()) {
-        Ok(rows) => {
+    let rows = admin.client.read_stale();
+    match drive_states(&rows).and_then(|drives| Ok((drives, Names::read(&rows)?))) {
+        Ok((drives, names)) => {
             for said in &mut answers.drives {
-                let row = said.drive.parse().ok().and_then(|drive: DriveId| rows.get(&drive));
-                if let Some(row) = row {
-                    (said.label, said.node) = (row.label.clone(), row.node.to_string());
+                if let Some((drive, row)) = said.drive.parse().ok().and_then(|drive| drives.get_key_value(&drive)) {
+                    (said.label, said.node) = (names.drive(*drive), names.node(row.node));
                 }
             }
+            answers.silent =
+                answers.silent.iter().map(|(node, why)| (names.in_text(node), names.in_text(why))).collect();
         }
         Err(error) => return admin::refusal(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
     }
@@ -225,12 +228,9 @@ async fn answered(admin: &Admin, question: Question, only: Option<NodeId>) -> (S
 /// Why a name means no drive.
 #[derive(Debug, thiserror::Error)]
 pub enum NoSuchDrive {
-    /// Nobody knows it.
-    #[error("no drive is called {0:?}: see `cairn drive ls`")]
-    Unknown(String),
-    /// Several have it.
-    #[error("several drives are called {0:?}: name one by its id")]
-    Ambiguous(String),
+    /// The name does not identify one drive.
+    #[error(transparent)]
+    Find(#[from] FindDriveError),
     /// Nobody can say.
     #[error(transparent)]
     Rows(#[from] RowError),
@@ -239,8 +239,8 @@ pub enum NoSuchDrive {
 impl NoSuchDrive {
     fn answer(&self) -> (StatusCode, Bytes) {
         let status = match self {
-            Self::Unknown(_) => StatusCode::NOT_FOUND,
-            Self::Ambiguous(_) => StatusCode::BAD_REQUEST,
+            Self::Find(FindDriveError::Unknown(_)) => StatusCode::NOT_FOUND,
+            Self::Find(FindDriveError::Ambiguous { .. }) => StatusCode::BAD_REQUEST,
             Self::Rows(_) => StatusCode::SERVICE_UNAVAILABLE,
         };
         admin::refusal(status, self.to_string())
@@ -249,13 +249,5 @@ impl NoSuchDrive {
 
 /// The drive that a person means, by its id or by what it is called.
 pub fn named(rows: &impl RowSource, name: &str) -> Result<(DriveId, DriveRow), NoSuchDrive> {
-    let drives = drive_states(rows)?;
-    let mut found = drives.into_iter().filter(|(drive, row)| {
-        row.state != DriveState::Removed && !name.is_empty() && (row.label == name || drive.to_string() == name)
-    });
-    match (found.next(), found.next()) {
-        (Some(drive), None) => Ok(drive),
-        (None, _) => Err(NoSuchDrive::Unknown(name.to_owned())),
-        (Some(_), Some(_)) => Err(NoSuchDrive::Ambiguous(name.to_owned())),
-    }
+    Ok(Names::read(rows)?.find_drive(name, None).map(|(drive, row)| (drive, row.clone()))?)
 }

@@ -32,6 +32,7 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::{self, Admin};
+use crate::names::Names;
 
 /// Where it is asked for.
 pub const PLACEMENT_PATH: &str = "/.cairn/v1/placement";
@@ -119,7 +120,7 @@ pub struct Chunk {
     pub drive: String,
     /// What a person calls that drive.
     pub label: String,
-    /// Its node.
+    /// The address of its node, or the id of a standalone server.
     pub node: String,
     /// The node's zone; empty where nobody said.
     pub zone: String,
@@ -200,7 +201,7 @@ fn by_rows(
     let of = |name: &str| asked.get(name).map(String::as_str).filter(|value| !value.is_empty());
     let from: u64 = of("from").unwrap_or("0").parse().map_err(|_| Unexplained::Wrong("from: a byte".to_owned()))?;
     let subject = subject(of("of").unwrap_or_default())?;
-    let places = Places { rows, layout };
+    let places = Places { rows, layout, names: Names::read(rows)? };
     let (mut extents, mut chunks, mut object, mut next) = (Vec::new(), Vec::new(), None, None);
     match subject {
         Subject::Extent(id) => {
@@ -272,6 +273,7 @@ fn profile(rows: &impl RowSource, id: ProfileId) -> Result<ProfileRow, RowError>
 struct Places<'a, R> {
     rows: &'a R,
     layout: &'a Layout,
+    names: Names,
 }
 
 impl<R: RowSource> Places<'_, R> {
@@ -317,7 +319,7 @@ impl<R: RowSource> Places<'_, R> {
                 kind: kind.to_owned(),
                 drive: placed.drive.to_string(),
                 label,
-                node: node.to_string(),
+                node: self.names.node(node),
                 zone,
                 state,
                 found: "unknown".to_owned(),
@@ -341,8 +343,7 @@ impl<R: RowSource> Places<'_, R> {
     fn drive(&self, drive: DriveId) -> Result<(String, String, NodeId), RowError> {
         let row = DriveRow::get(self.rows, &drive)?;
         let row = row.ok_or_else(|| RowError::missing::<DriveRow>(&DriveRow::key(&drive)))?;
-        let label = if row.label.is_empty() { drive.to_string() } else { row.label };
-        Ok((label, format!("{:?}", row.state).to_lowercase(), row.node))
+        Ok((self.names.drive(drive), format!("{:?}", row.state).to_lowercase(), row.node))
     }
 }
 

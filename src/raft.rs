@@ -21,6 +21,7 @@ use cairn_metadata::{ChangeError, Client, MemberStatus, MetadataNode, ProposeErr
 use serde::{Deserialize, Serialize};
 
 use crate::admin::Outlook;
+use crate::names::Names;
 use crate::ties::steward;
 
 /// Where the members are asked for.
@@ -72,6 +73,9 @@ pub struct Member {
     pub member: u64,
     /// Its node.
     pub node: String,
+    /// The address of its node, if known.
+    #[serde(default)]
+    pub address: Option<String>,
     /// `leads`, `votes` or `follows`.
     pub part: String,
     /// Up to where its log is known to be the leader's; only the leader knows.
@@ -93,6 +97,17 @@ impl RaftStatus {
     pub fn leads(&self) -> bool {
         self.leader == Some(self.member)
     }
+
+    /// The member that an argument names: a member id, or the address or id of its node.
+    pub fn find(&self, name: &str) -> anyhow::Result<u64> {
+        let is_match = |member: &&Member| member.node == name || member.address.as_deref() == Some(name);
+        let found: Vec<u64> = self.members.iter().filter(is_match).map(|member| member.member).collect();
+        match (&found[..], name.parse()) {
+            (&[member], _) | (&[], Ok(member)) => Ok(member),
+            ([], Err(_)) => anyhow::bail!("no member matches {name:?}: `cairn raft status` lists them"),
+            _ => anyhow::bail!("{name} matches several members; use one of the ids {found:?}"),
+        }
+    }
 }
 
 /// What a member sees.
@@ -102,9 +117,14 @@ pub fn look(node: &MetadataNode, client: &Client) -> RaftStatus {
         tracing::warn!(%error, "the rows do not say who is kept from voting");
         BTreeSet::new()
     });
+    let names = Names::read(&client.read_stale()).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read the addresses of the nodes");
+        Names::default()
+    });
     let member = |known: &MemberStatus| Member {
         member: known.member,
         node: known.node.to_string(),
+        address: names.address(known.node).map(str::to_owned),
         part: match (status.leader == Some(known.member), known.votes) {
             (true, _) => "leads",
             (false, true) => "votes",
@@ -235,7 +255,9 @@ async fn remove(
         return Err(ChangeError::Refused(format!(
             "no other node can take the place of node {}: {then} would vote and not {now}, so fewer may be lost; --fewer does it \
              all the same",
-            known.node
+            Names::read(&client.read_stale())
+                .map_err(|error| ChangeError::Unavailable(error.to_string()))?
+                .node(known.node)
         )));
     }
     match client.let_vote(known.node, false).await {

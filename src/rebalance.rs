@@ -19,6 +19,7 @@ use crate::ask::consent::consent;
 use crate::ask::{self, Question, Target};
 use crate::cli::AdminArgs;
 use crate::cli::repair::RebalanceCommand;
+use crate::names::Names;
 use crate::progress::Progress;
 use crate::repair::command::order;
 use crate::say;
@@ -79,8 +80,11 @@ pub async fn answer(admin: &Admin, query: &str) -> Result<Part, (StatusCode, Str
     let after = after.map(|(_, after)| after.parse().map(StripeId)).transpose();
     let after = after.map_err(|error: InvalidId| (StatusCode::BAD_REQUEST, error.to_string()))?;
     let part = rebalance::plan(&admin.client, &admin.drives, after).await;
-    let rebalance::RebalancePlan { all, moving, drives, next } =
+    let rebalance::RebalancePlan { all, moving, mut drives, next } =
         part.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
+    let names = Names::read(&admin.client.read_stale());
+    let names = names.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
+    drives.iter_mut().for_each(|(drive, share)| share.label = names.drive(*drive));
     let bytes_per_second = admin.meter.jobs().bytes_per_second(admin.clock.elapsed());
     Ok(Part { all, moving, drives, next: next.map(|next| next.to_string()), bytes_per_second })
 }

@@ -187,7 +187,7 @@ async fn rotate(
     for asked in without {
         let node = find(&nodes, asked)?;
         if node.standing == Standing::Alive.to_string() {
-            return Err(SecretError::Refused(format!("node {} is alive: it is told like the others", node.id)));
+            return Err(SecretError::Refused(format!("node {} is alive: it is told like the others", node.name())));
         }
         left.insert(node.id.clone());
     }

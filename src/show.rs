@@ -143,7 +143,7 @@ pub fn drives(drives: &[Drive]) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
     // Machines call their disks alike.
-    let several = drives.iter().any(|drive| drive.node != drives[0].node);
+    let several = drives.iter().any(|drive| drive.address.is_some());
     let node = |node: &str| several.then(|| node.to_owned());
     let header = ["ID", "STATE", "CHUNKS", "DATA", "GARBAGE", "FREE", "PROBLEM"].map(str::to_owned);
     table.set_header([Some("DRIVE".to_owned()), node("NODE")].into_iter().flatten().chain(header));
@@ -157,7 +157,12 @@ pub fn drives(drives: &[Drive]) -> String {
             drive.available_bytes.map_or_else(|| "-".to_owned(), bytes),
             drive.problem.clone().unwrap_or_default(),
         ];
-        table.add_row([Some(drive.label.clone()), node(&drive.node)].into_iter().flatten().chain(row));
+        table.add_row(
+            [Some(drive.path.clone()), node(drive.address.as_ref().unwrap_or(&drive.node))]
+                .into_iter()
+                .flatten()
+                .chain(row),
+        );
     }
     let first = 3 + usize::from(several);
     aligned(table, first..=first + 3)

@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::engine::Engine;
 pub use self::exposure::Exposure;
+use crate::names::Names;
 
 /// All of it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -180,13 +181,26 @@ pub struct Node {
     pub drives: usize,
 }
 
+impl Node {
+    /// Its name in messages: the address, or else the id.
+    pub fn name(&self) -> &str {
+        self.address.as_deref().unwrap_or(&self.id)
+    }
+}
+
 /// One drive.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Drive {
     /// Its id.
     pub id: String,
-    /// What a person calls it.
+    /// Its name in messages and commands: the path, in a cluster as `ADDRESS:PATH`.
     pub label: String,
+    /// Its directory at the last start of its node.
+    #[serde(default)]
+    pub path: String,
+    /// The address of its node; none on a standalone server.
+    #[serde(default)]
+    pub address: Option<String>,
     /// The node that has it.
     pub node: String,
     /// What the log says: `active`, `draining` or `lost`.
@@ -291,7 +305,8 @@ pub fn gather(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Status, Ro
     let (redundancy, progress) = (sources.meter.redundancy(), sources.meter.progress());
     let cluster = ClusterRow::get(rows, &())?;
     let standard = ProfileRow::get(rows, &ProfileId::STANDARD)?;
-    let drives = drives(rows, sources)?;
+    let names = Names::read(rows)?;
+    let drives = drives(rows, sources, &names)?;
     let stored = stored(rows)?;
     let mut data = data(&redundancy);
     if stored.bytes_in_metadata > 0 {
@@ -313,7 +328,7 @@ pub fn gather(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Status, Ro
         as_of_ms: sources.wall.as_millis(),
         cluster: cluster.map(|row| row.id.to_string()).unwrap_or_default(),
         fully_redundant: reasons.is_empty(),
-        reasons,
+        reasons: reasons.iter().map(|reason| names.in_text(reason)).collect(),
         advice: Vec::new(),
         undecryptable_access_keys: 0,
         standard: standard.map(|row| row.geometry.to_string()).unwrap_or_default(),
@@ -390,19 +405,19 @@ fn log_reasons(metadata: &Metadata, drives: &[Drive]) -> Vec<String> {
     reasons
 }
 
-fn drives(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Vec<Drive>, RowError> {
+fn drives(rows: &impl RowSource, sources: &Sources<'_>, names: &Names) -> Result<Vec<Drive>, RowError> {
     let mut found = Vec::new();
     for (id, row) in cairn_repair::census::drive_states(rows)? {
         let ledger = DriveLedgerRow::get(rows, &id)?.unwrap_or_default();
         if row.state != DriveState::Removed {
-            found.push(drive(id, row, ledger, sources));
+            found.push(drive(id, row, ledger, sources, names));
         }
     }
     found.sort_by(|a, b| (a.label.len(), &a.label, &a.state).cmp(&(b.label.len(), &b.label, &b.state)));
     Ok(found)
 }
 
-fn drive(id: DriveId, row: DriveRow, ledger: DriveLedgerRow, sources: &Sources<'_>) -> Drive {
+fn drive(id: DriveId, row: DriveRow, ledger: DriveLedgerRow, sources: &Sources<'_>, names: &Names) -> Drive {
     let health = sources.drives.get(id).map(|store| store.health());
     let open = sources.open.iter().find(|open| open.drive() == id);
     let problem = match (&row.state, &health) {
@@ -413,10 +428,12 @@ fn drive(id: DriveId, row: DriveRow, ledger: DriveLedgerRow, sources: &Sources<'
     let health = health.ok();
     Drive {
         id: id.to_string(),
-        label: row.label,
+        label: names.drive(id),
+        address: names.address(row.node).map(str::to_owned),
+        path: row.label,
         node: row.node.to_string(),
         state: format!("{:?}", row.state).to_lowercase(),
-        problem,
+        problem: problem.map(|problem| names.in_text(&problem)),
         chunks: ledger.chunks,
         bytes: ledger.bytes,
         garbage_bytes: ledger.garbage_bytes,

@@ -194,7 +194,8 @@ mod tests {
         let mut rows = MapRows::default();
         let standard = ProfileRow { class: "STANDARD".into(), geometry: Geometry::standard_for(states.len()) };
         rows.0.insert(ProfileRow::key(&ProfileId::STANDARD), standard.encode());
-        let node = NodeRow { zone: String::new(), joined: WallTime(0), voter: Some(1), no_vote_since: None };
+        let node =
+            NodeRow { zone: String::new(), joined: WallTime(0), voter: Some(1), no_vote_since: None, address: None };
         rows.0.insert(NodeRow::key(&NodeId(1)), node.encode());
         for (number, &state) in states.iter().enumerate() {
             let (since, changed) = (LogIndex(1), WallTime(0));

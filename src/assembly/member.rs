@@ -143,6 +143,7 @@ impl Assembly {
         let client = patiently(|| core.node.client(SessionKind::Gateway)).await?;
         let notices =
             if options.roles.storage { topology::agree(&client, &rooms, &part, &ties).await? } else { Vec::new() };
+        topology::record_location(&client, &rooms, Some(ties.profile().address)).await;
         ties.enlisting.serve(client.clone());
         keep_ties(&ties, &core, &client, &drives, options.roles.metadata).await?;
         let outlook = Outlook {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use cairn_core::{ClusterId, DriveId, Drives, Geometry, NodeId};
 use cairn_machine::row::Row;
 use cairn_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
+use cairn_machine::rows::topology::{DriveLedgerRow, DriveState};
 use cairn_machine::{Operation, Outcome};
 use cairn_metadata::Client;
 use cairn_repair::census::drive_states;
@@ -27,16 +27,14 @@ use crate::assembly::core::Rooms;
 use crate::assembly::log_drives::LogDrives;
 use crate::assembly::own_drives::{OwnDrives, options};
 use crate::assembly::topology::{label, new_drive};
+use crate::names::{FindDriveError, Names};
 
 /// Why a drive is not taken in. Unless it says otherwise, nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum TakeInError {
-    /// Nobody knows the old drive.
-    #[error("no drive of this machine is called {0}: see `cairn drive ls`")]
-    Unknown(String),
-    /// Several drives are called that: name the id.
-    #[error("several drives are called {0}: name one by its id")]
-    Ambiguous(String),
+    /// The name of the old drive does not identify one drive of this machine.
+    #[error("on this machine, {0}")]
+    Find(FindDriveError),
     /// The old drive is well, and may hold the only copy of something.
     #[error("{0} answers and takes writes: a drive that is well is not given up")]
     Well(String),
@@ -143,7 +141,8 @@ impl Newcomers {
         let unavailable = |error: &dyn fmt::Display| TakeInError::Unavailable(error.to_string());
         let view = self.client.read().await.map_err(|error| unavailable(&error))?;
         let known = drive_states(&view).map_err(|error| unavailable(&error))?;
-        let old = old.map(|name| self.find(name, &known)).transpose()?;
+        let names = Names::read(&view).map_err(|error| unavailable(&error))?;
+        let old = old.map(|name| names.find_drive(name, Some(self.node))).transpose().map_err(TakeInError::Find)?;
         if let Some((old, row)) = old.filter(|(_, row)| row.state != DriveState::Lost) {
             let mut lost = 1;
             for (drive, _) in known.iter().filter(|(drive, row)| **drive != old && row.state == DriveState::Lost) {
@@ -193,21 +192,6 @@ impl Newcomers {
             replaced: old.map(|(drive, row)| format!("{} (drive {drive})", row.label)),
             notes,
         })
-    }
-
-    fn find<'a>(
-        &self,
-        name: &str,
-        known: &'a std::collections::BTreeMap<DriveId, DriveRow>,
-    ) -> Result<(DriveId, &'a DriveRow), TakeInError> {
-        let own = known.iter().filter(|(_, row)| row.node == self.node && row.state != DriveState::Removed);
-        let called = |drive: &DriveId, row: &DriveRow| row.label == name || drive.to_string() == name;
-        let found: Vec<_> = own.filter(|(drive, row)| called(drive, row)).map(|(drive, row)| (*drive, row)).collect();
-        match found[..] {
-            [one] => Ok(one),
-            [] => Err(TakeInError::Unknown(name.to_owned())),
-            _ => Err(TakeInError::Ambiguous(name.to_owned())),
-        }
     }
 
     fn format(&self, path: &Path) -> Result<Arc<DriveDir>, TakeInError> {

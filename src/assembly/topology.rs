@@ -1,14 +1,15 @@
 //! What the log says of this node's drives, brought into agreement with the drives that are there.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use cairn_cluster::RemoteDrive;
 use cairn_core::units::GIB;
 use cairn_core::{ChunkStore as _, DriveId, Geometry, NodeId};
-use cairn_machine::operation::{DriveMove, NewDrive};
+use cairn_machine::operation::{DriveMove, Location, NewDrive};
 use cairn_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
+use cairn_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeRow};
 use cairn_machine::{Operation, Outcome, Row};
 use cairn_metadata::Client;
 use cairn_repair::census::drive_states;
@@ -21,6 +22,9 @@ use crate::ties::Ties;
 
 /// How long the node that a drive was in is given to say that it has it.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
+
+/// The longest drive label that the state machine accepts.
+const PATH_BYTES_MAX: usize = 512;
 
 /// Why the drives do not fit the log.
 #[derive(Debug, thiserror::Error)]
@@ -241,9 +245,37 @@ pub fn new_drive(dir: &DriveDir) -> NewDrive {
     NewDrive { id: dir.identity().drive, weight: weight(dir), label: label(dir) }
 }
 
-/// The name of the directory.
+/// The absolute path of the directory; its end, if the metadata cannot store all of it.
 pub fn label(dir: &DriveDir) -> String {
-    dir.path().file_name().map_or_else(String::new, |name| name.to_string_lossy().into_owned())
+    let path = std::path::absolute(dir.path()).unwrap_or_else(|_| dir.path().to_owned());
+    let path = path.components().as_path().to_string_lossy();
+    path[path.ceil_char_boundary(path.len().saturating_sub(PATH_BYTES_MAX))..].to_owned()
+}
+
+/// Stores this node's address and the paths of its drives in the metadata, if they have changed since its last start. They are
+/// only names, so a failure is logged and does not stop the start.
+pub async fn record_location(client: &Client, rooms: &Rooms, address: Option<SocketAddr>) {
+    let record = async {
+        let view = client.read_stale();
+        let (node, address, known) = (rooms.node(), address.map(|address| address.to_string()), drive_states(&view)?);
+        let paths = rooms.dirs().iter().chain(rooms.moved()).map(|dir| (dir.identity().drive, label(dir)));
+        let has_moved = |(drive, path): &(DriveId, String)| {
+            known.get(drive).is_some_and(|row| row.node == node && row.label != *path)
+        };
+        let drives: Vec<_> = paths.filter(has_moved).collect();
+        let unchanged = drives.is_empty() && NodeRow::get(&view, &node)?.is_some_and(|row| row.address == address);
+        drop(view);
+        if unchanged || client.covered().is_some() {
+            return Ok(());
+        }
+        match client.propose(vec![Operation::SetLocation(Location { node, address, drives })]).await?.pop() {
+            Some(Outcome::Refused(refusal)) => Err(anyhow::anyhow!("{refusal}")),
+            _ => Ok(()),
+        }
+    };
+    if let Err(error) = record.await {
+        tracing::warn!(%error, "cannot record this node's address and drive paths; the previous ones are shown until the next start");
+    }
 }
 
 /// GiB of the filesystem, at least 1. Where it cannot be asked the drive weighs as little as one can.

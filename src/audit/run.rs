@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 use super::inventory::Comparison;
 use super::{Begun, Bucket, Drive, Imbalance, Inventory, Progress, Report};
+use crate::names::Names;
 
 /// How many rows a step reads: some milliseconds of one core.
 const STEP_ROWS: usize = 4096;
@@ -111,7 +112,7 @@ async fn carry_out(
     let Subjects { client, drives, clock } = subjects;
     let began = clock.elapsed();
     let view = client.read().await?;
-    let states = states(&view)?;
+    let (states, names) = (states(&view)?, Names::read(&view)?);
     let balance = count(&view, &*clock, progress).await?;
     let (mut inventories, mut missing) = (Default::default(), Vec::new());
     if physical {
@@ -130,7 +131,7 @@ async fn carry_out(
         }
         (inventories, missing) = comparison.finish(&client.read().await?)?;
     }
-    let mut report = report(balance, &states, view.index().0);
+    let mut report = report(balance, &states, &names, view.index().0);
     for (drive, (id, _)) in report.drives.iter_mut().zip(&states) {
         drive.inventory = inventories.remove(id);
     }
@@ -184,7 +185,7 @@ fn states(rows: &impl RowSource) -> Result<Vec<(DriveId, DriveRow)>, RowError> {
     Ok(states)
 }
 
-fn report(balance: Balance, states: &[(DriveId, DriveRow)], index: u64) -> Report {
+fn report(balance: Balance, states: &[(DriveId, DriveRow)], names: &Names, index: u64) -> Report {
     let buckets = balance.buckets.into_iter().map(|(id, (name, ledger))| Bucket {
         name: name.map_or_else(|| id.to_string(), |name| name.to_string()),
         objects: ledger.objects,
@@ -195,7 +196,7 @@ fn report(balance: Balance, states: &[(DriveId, DriveRow)], index: u64) -> Repor
         let ledger = balance.drives.get(id).copied().unwrap_or_default();
         Drive {
             id: id.to_string(),
-            label: row.label.clone(),
+            label: names.drive(*id),
             state: format!("{:?}", row.state).to_lowercase(),
             chunks: ledger.chunks,
             bytes: ledger.bytes,

@@ -4,14 +4,13 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use anyhow::Context;
 use cairn_core::chunk_store::{ChunkStat, DriveHealth, RangeDigest};
 use cairn_core::latency::Latencies;
 use cairn_core::{ChunkError, ChunkHead, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId};
-use cairn_repair::census::drive_states;
 use futures::future::{BoxFuture, ready};
 
 use crate::assembly::Assembly;
+use crate::names::Names;
 
 /// A drive that keeps what it has, and nothing that comes.
 #[derive(Debug)]
@@ -19,9 +18,7 @@ struct Forgetful(Arc<dyn ChunkStore>);
 
 /// From now on the drive with this label forgets what comes.
 pub fn make(assembly: &Assembly, label: &str) -> anyhow::Result<()> {
-    let known = drive_states(&assembly.client().read_stale())?;
-    let found = known.into_iter().find(|(drive, row)| row.label == label && assembly.drives().get(*drive).is_ok());
-    let (drive, _) = found.with_context(|| format!("no drive here is called {label}"))?;
+    let (drive, _) = Names::read(&assembly.client().read_stale())?.find_drive(label, None)?;
     let drives = assembly.drives();
     drives.insert(Arc::new(Forgetful(drives.get(drive)?)));
     Ok(())

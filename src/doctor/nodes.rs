@@ -47,6 +47,13 @@ pub struct Examined {
     pub certificates: Ends,
 }
 
+impl Examined {
+    /// The node's address, or else its id.
+    pub fn name(&self) -> &str {
+        self.address.as_deref().unwrap_or(&self.node)
+    }
+}
+
 /// Whether a node speaks TLS with the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -124,7 +131,7 @@ fn door(endpoint: &str) -> Option<SocketAddr> {
 pub fn judge(nodes: &[Examined]) -> (Vec<String>, Vec<String>) {
     let (mut wrong, mut advice) = (Vec::new(), Vec::new());
     for node in nodes {
-        let name = &node.node;
+        let name = node.name();
         if let Some(problem) = &node.problem {
             let at = node.address.as_deref().unwrap_or("its address");
             wrong.push(format!(
@@ -146,7 +153,7 @@ pub fn judge(nodes: &[Examined]) -> (Vec<String>, Vec<String>) {
                 let way = if ahead > 0 { "ahead of" } else { "behind" };
                 wrong.push(format!(
                     "the clock of node {} is {} s {way} the others: set it, and keep it right with NTP (`timedatectl set-ntp true`)",
-                    node.node,
+                    node.name(),
                     ahead.abs() / 1000
                 ));
             }
@@ -165,7 +172,7 @@ pub fn judge(nodes: &[Examined]) -> (Vec<String>, Vec<String>) {
 /// What is missing where a cluster goes over to TLS between its nodes, and has not arrived.
 fn half_encrypted(nodes: &[Examined]) -> Option<String> {
     let those = |tls| {
-        let names = nodes.iter().filter(|node| node.tls == Some(tls)).map(|node| node.node.as_str());
+        let names = nodes.iter().filter(|node| node.tls == Some(tls)).map(Examined::name);
         names.collect::<Vec<_>>()
     };
     let (never, mixed, always) = (those(BetweenNodes::Never), those(BetweenNodes::Mixed), those(BetweenNodes::Always));
@@ -210,8 +217,8 @@ mod tests {
         };
         use BetweenNodes::{Always, Mixed, Never};
         assert_eq!((with([Never, Never]), with([Always, Always])), (String::new(), String::new()));
-        assert!(with([Mixed, Never]).contains("node-2 without it: give each [node_tls]"));
-        assert!(with([Mixed, Always]).contains("node-1: take `plain_too` out"));
+        assert!(with([Mixed, Never]).contains("10.0.0.2:7000 without it: give each [node_tls]"));
+        assert!(with([Mixed, Always]).contains("10.0.0.1:7000: take `plain_too` out"));
     }
 
     #[test]
@@ -224,10 +231,10 @@ mod tests {
     fn the_clock_that_is_off_is_named_whoever_was_asked() {
         let hour = 3_600_000;
         let (wrong, _) = judge(&[node(1, 0), node(2, hour), node(3, 5)]);
-        assert!(wrong.len() == 1 && wrong[0].contains("node-2 is 3599 s ahead"), "{wrong:?}");
+        assert!(wrong.len() == 1 && wrong[0].contains("10.0.0.2:7000 is 3599 s ahead"), "{wrong:?}");
         // Asked of the one that is wrong.
         let (wrong, _) = judge(&[node(1, -hour), node(2, 0), node(3, -hour)]);
-        assert!(wrong.len() == 1 && wrong[0].contains("node-2 is 3600 s ahead"), "{wrong:?}");
+        assert!(wrong.len() == 1 && wrong[0].contains("10.0.0.2:7000 is 3600 s ahead"), "{wrong:?}");
     }
 
     #[test]
@@ -235,7 +242,10 @@ mod tests {
         let silent = Examined { problem: Some("refused".to_owned()), version: None, ahead_ms: None, ..node(1, 0) };
         let closed = Examined { s3_problem: Some("refused".to_owned()), version: Some("0.9".to_owned()), ..node(2, 0) };
         let (wrong, advice) = judge(&[silent, closed, node(3, 0)]);
-        assert!(wrong.len() == 2 && wrong[0].contains("10.0.0.1:7000") && wrong[1].contains("node-2"), "{wrong:?}");
+        assert!(
+            wrong.len() == 2 && wrong[0].contains("10.0.0.1:7000") && wrong[1].contains("10.0.0.2:7000"),
+            "{wrong:?}"
+        );
         assert!(advice.len() == 1 && advice[0].contains("0.9, 1.0"), "{advice:?}");
     }
 }

@@ -100,8 +100,8 @@ async fn judged(ask: &impl AsyncFn() -> Result<Bytes, AskError>, wait: bool) -> 
 /// The verdict for people.
 pub fn verdict(verdict: &Verdict) -> String {
     let mut text = match verdict.safe {
-        true => format!("YES: everything stays readable and writable without node {}\n", verdict.node),
-        false => format!("NO: node {} is needed\n", verdict.node),
+        true => format!("YES: everything stays readable and writable without node {}\n", verdict.name),
+        false => format!("NO: node {} is needed\n", verdict.name),
     };
     verdict.reasons.iter().for_each(|reason| writeln!(text, "  - {reason}").expect("a string takes every line"));
     text
@@ -117,7 +117,7 @@ pub async fn remove(args: &RemoveNodeArgs) -> anyhow::Result<Removal> {
     if args.gone && chunks > 0 {
         eprintln!(
             "node {} holds {chunks} chunks, {}: they are given up now and rebuilt on the other nodes. Its disks can never come back as what they were.",
-            node.id,
+            node.name(),
             show::bytes(bytes)
         );
         consent(args.yes, "Give them up?")?;
@@ -140,7 +140,7 @@ pub async fn remove(args: &RemoveNodeArgs) -> anyhow::Result<Removal> {
 
 /// How far a removal is, for people.
 pub fn removal(removal: &Removal) -> String {
-    let Removal { node, removed, chunks_left } = removal;
+    let Removal { name: node, removed, chunks_left, .. } = removal;
     if *removed {
         return format!("node {node} is forgotten\n");
     }
@@ -159,7 +159,8 @@ mod tests {
         let (began, asked) = (Instant::now(), Cell::new(0));
         let starting = async || {
             asked.set(asked.get() + 1);
-            let verdict = Verdict { node: "4f".to_owned(), safe: asked.get() > 20, reasons: Vec::new() };
+            let verdict =
+                Verdict { node: "4f".to_owned(), name: "4f".to_owned(), safe: asked.get() > 20, reasons: Vec::new() };
             if asked.get() < 10 { Err(silence()) } else { Ok(Bytes::from(serde_json::to_vec(&verdict).unwrap())) }
         };
         assert!(judged(&starting, true).await.unwrap().safe);

@@ -26,6 +26,8 @@ pub const REMOVE_PATH: &str = "/.cairn/v1/nodes/remove";
 pub struct Removal {
     /// Which node.
     pub node: String,
+    /// Its address, or else its id.
+    pub name: String,
     /// Whether it is forgotten.
     pub removed: bool,
     /// Chunks that the log still counts on its drives: they are being rebuilt elsewhere.
@@ -54,9 +56,10 @@ fn unavailable(error: impl std::fmt::Display) -> RemovalError {
 pub async fn remove(admin: &Admin, asked: &str, gone: bool) -> Result<Removal, RemovalError> {
     let refused = |why: String| Err(RemovalError::Refused(why));
     let status = admin.own_status().await.map_err(unavailable)?;
-    let name = find(&status.nodes, asked)?.id.clone();
+    let found = find(&status.nodes, asked)?;
+    let (id, name) = (found.id.clone(), found.name().to_owned());
     let Some(outlook) = &admin.outlook else { return refused("it is the only node".to_owned()) };
-    let node: NodeId = name.parse().map_err(|_| unavailable("a node without an id"))?;
+    let node: NodeId = id.parse().map_err(|_| unavailable("a node without an id"))?;
     if node == outlook.me.node || outlook.members.borrow().standing(node) == Standing::Alive {
         return refused(format!("node {name} is alive: stop it first, if it is to leave for good"));
     }
@@ -83,14 +86,14 @@ pub async fn remove(admin: &Admin, asked: &str, gone: bool) -> Result<Removal, R
         chunks_left += DriveLedgerRow::get(&view, drive).map_err(unavailable)?.map_or(0, |ledger| ledger.chunks);
     }
     if chunks_left > 0 {
-        return Ok(Removal { node: name, removed: false, chunks_left });
+        return Ok(Removal { node: id, name, removed: false, chunks_left });
     }
     for member in members(&view, node).map_err(unavailable)? {
         admin.client.dismiss(member).await.map_err(unavailable)?;
     }
     drop(view);
     settle(admin, vec![Operation::RemoveNode(node)]).await?;
-    Ok(Removal { node: name, removed: true, chunks_left: 0 })
+    Ok(Removal { node: id, name, removed: true, chunks_left: 0 })
 }
 
 /// The ids under which a node takes part in the log.

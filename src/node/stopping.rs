@@ -24,6 +24,7 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::{Admin, Outlook};
+use crate::names::Names;
 use crate::node::finding::{FindError, find};
 use crate::show::counted;
 use crate::status::Node;
@@ -40,6 +41,8 @@ const STEP_STRIPES: usize = 4096;
 pub struct Verdict {
     /// Which node.
     pub node: String,
+    /// Its address, or else its id.
+    pub name: String,
     /// Whether everything stays readable and writable without it.
     pub safe: bool,
     /// What would not, in sentences; empty where it is safe.
@@ -65,7 +68,12 @@ pub async fn judge(admin: &Admin, asked: &str) -> Result<Verdict, StoppingError>
     let unavailable = |error: &dyn std::fmt::Display| StoppingError::Unavailable(error.to_string());
     let status = admin.status().await.map_err(|error| unavailable(&error))?;
     let node = find(&status.nodes, asked)?;
-    let verdict = |reasons: Vec<String>| Verdict { node: node.id.clone(), safe: reasons.is_empty(), reasons };
+    let verdict = |reasons: Vec<String>| Verdict {
+        node: node.id.clone(),
+        name: node.name().to_owned(),
+        safe: reasons.is_empty(),
+        reasons,
+    };
     let Some(outlook) = &admin.outlook else {
         return Ok(verdict(vec!["it is the only node: nothing is served while it is stopped".to_owned()]));
     };
@@ -84,7 +92,8 @@ pub async fn judge(admin: &Admin, asked: &str) -> Result<Verdict, StoppingError>
     let left = states.iter().filter(|(id, row)| row.state == DriveState::Active && !gone.contains(id));
     let left: BTreeSet<DriveId> = left.map(|(id, _)| *id).collect();
     if let Some(standard) = ProfileRow::get(&view, &ProfileId::STANDARD).map_err(|error| unavailable(&error))? {
-        reasons.extend(writers(standard.geometry, &left, &present));
+        let names = Names::read(&view).map_err(|error| unavailable(&error))?;
+        reasons.extend(writers(standard.geometry, &left, &present).iter().map(|reason| names.in_text(reason)));
     }
     let unreadable = count_unreadable(view, gone).await.map_err(|error| unavailable(&error))?;
     if unreadable > 0 {
@@ -140,7 +149,7 @@ fn voters(nodes: &[Node], there: &BTreeSet<NodeId>, leaving: &Node) -> Vec<Strin
         return Vec::new();
     }
     let away: Vec<&str> =
-        nodes.iter().filter(|node| node.id != leaving.id && !is_there(&node)).map(|node| node.id.as_str()).collect();
+        nodes.iter().filter(|node| node.id != leaving.id && !is_there(&node)).map(Node::name).collect();
     let because =
         if away.is_empty() { String::new() } else { format!("; not there or still starting: {}", away.join(", ")) };
     vec![format!(

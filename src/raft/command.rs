@@ -18,9 +18,13 @@ pub async fn status(args: &AdminArgs) -> anyhow::Result<RaftStatus> {
 }
 
 /// Has a change made, by the leader where it can be asked: a change of lead by nobody else.
-pub async fn change(args: &AdminArgs, change: Change) -> anyhow::Result<RaftStatus> {
+pub async fn change(
+    args: &AdminArgs,
+    change: impl FnOnce(&RaftStatus) -> anyhow::Result<Change>,
+) -> anyhow::Result<RaftStatus> {
     let targets = Target::find(args)?;
     let (target, status) = leader(&targets).await?;
+    let change = change(&status)?;
     anyhow::ensure!(
         status.leads() || !matches!(change, Change::Lead(_)),
         "member {} does not lead: ask the node that does, see `cairn raft status`",
@@ -75,13 +79,13 @@ pub fn show(status: &RaftStatus) -> String {
             "locks end {seconds} s late: this machine was off or asleep, or its clock was set; if it is right now: cairn raft believe-clock"
         ));
     }
-    line(format!("{:>12}  {:<16}  {:<8} {:>10} {:>8} {:>10}", "MEMBER", "NODE", "PART", "MATCHED", "LACKS", "HEARD"));
+    line(format!("{:>12}  {:<21}  {:<8} {:>10} {:>8} {:>10}", "MEMBER", "NODE", "PART", "MATCHED", "LACKS", "HEARD"));
     let or_dash = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
     for member in &status.members {
         let heard = member.heard_ms_ago.map_or_else(|| "-".to_owned(), |ms| format!("{ms} ms ago"));
         let (matched, lag) = (or_dash(member.matched_index), or_dash(member.lag));
-        let (id, node, part) = (member.member, &member.node, &member.part);
-        line(format!("{id:>12}  {node:<16}  {part:<8} {matched:>10} {lag:>8} {heard:>10}"));
+        let (id, node, part) = (member.member, member.address.as_ref().unwrap_or(&member.node), &member.part);
+        line(format!("{id:>12}  {node:<21}  {part:<8} {matched:>10} {lag:>8} {heard:>10}"));
     }
     for astray in status.members.iter().filter(|member| member.astray) {
         let (id, leader) = (astray.member, status.member);

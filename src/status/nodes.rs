@@ -119,7 +119,7 @@ fn node(
     Node {
         id: id.to_string(),
         standing: standing.to_string(),
-        address: profile.map(|profile| profile.address.to_string()),
+        address: profile.map(|profile| profile.address.to_string()).or(row.address),
         s3: profile.and_then(|profile| Some(tls::endpoint(profile.s3?, profile.tls))),
         zone: row.zone,
         member: member.map(|member| member.member),

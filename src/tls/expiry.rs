@@ -86,11 +86,12 @@ pub fn judge<Name: Display>(
 /// What all nodes that answer at once say of theirs, as advice.
 pub async fn advise(outlook: Option<&Outlook>, own: Ends, nodes: &[Node], now: WallTime) -> Vec<String> {
     let alive = nodes.iter().filter(|node| node.standing == Standing::Alive.to_string());
-    let asked = alive.filter_map(|node| node.id.parse::<NodeId>().ok()).map(|node| async move {
-        let Some(outlook) = outlook.filter(|outlook| outlook.me.node != node) else { return (node, own) };
-        let introduced = tokio::time::timeout(PATIENCE, introduction::ask(&outlook.pool, node)).await;
-        (node, introduced.ok().and_then(Result::ok).map(|introduced| introduced.certificates).unwrap_or_default())
-    });
+    let asked =
+        alive.filter_map(|node| Some((node.id.parse::<NodeId>().ok()?, node.name()))).map(|(node, name)| async move {
+            let Some(outlook) = outlook.filter(|outlook| outlook.me.node != node) else { return (name, own) };
+            let introduced = tokio::time::timeout(PATIENCE, introduction::ask(&outlook.pool, node)).await;
+            (name, introduced.ok().and_then(Result::ok).map(|introduced| introduced.certificates).unwrap_or_default())
+        });
     let (mut said, soon) = judge(join_all(asked).await, now);
     said.extend(soon);
     said

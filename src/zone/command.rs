@@ -116,7 +116,7 @@ pub fn done(node: &Node) -> String {
     let zone = if node.zone.is_empty() { "no zone".to_owned() } else { format!("zone {}", node.zone) };
     format!(
         "node {} is in {zone}; what is written from now on goes by it, and `cairn rebalance apply` moves what is there\n",
-        node.id
+        node.name()
     )
 }
 

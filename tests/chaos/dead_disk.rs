@@ -14,7 +14,11 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// A drive of the cluster, by what it is called.
 fn drive<'a>(status: &'a Value, label: &str) -> &'a Value {
     let drives = status["drives"].as_array();
-    drives.and_then(|drives| drives.iter().find(|drive| drive["label"] == label)).unwrap_or(&Value::Null)
+    drives
+        .and_then(|drives| {
+            drives.iter().find(|drive| drive["label"].as_str().is_some_and(|path| path.ends_with(label)))
+        })
+        .unwrap_or(&Value::Null)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -42,7 +42,14 @@ fn status(server: &Server) -> serde_json::Value {
 fn drives(server: &Server) -> Vec<(String, String)> {
     let status = status(server);
     let drives = status["drives"].as_array().unwrap().iter();
-    drives.map(|drive| (drive["label"].as_str().unwrap().into(), drive["state"].as_str().unwrap().into())).collect()
+    drives
+        .map(|drive| {
+            (
+                drive["label"].as_str().unwrap().rsplit('/').next().unwrap().into(),
+                drive["state"].as_str().unwrap().into(),
+            )
+        })
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -71,7 +78,10 @@ async fn a_disk_is_drained_under_load_and_unplugged() {
     let drained = timeout(PATIENCE, server.ask_beside(&["drive", "drain", "disk-3", "--yes", "--wait"]));
     let said =
         memory.busy_while(std::slice::from_ref(&s3), &mut generator, drained).await.expect("it is empty in time");
-    assert!(said.0.contains("nothing is left on disk-3") && said.1 == 0, "{said:?}");
+    assert!(
+        said.0.contains(&format!("nothing is left on {}", home.path().join("disk-3").display())) && said.1 == 0,
+        "{said:?}"
+    );
     assert!(drives(&server).iter().all(|(label, _)| label != "disk-3"), "{:?}", drives(&server));
     let found = status(&server);
     let used: Vec<&str> = found["drives"].as_array().unwrap().iter().filter_map(|drive| drive["id"].as_str()).collect();
@@ -123,7 +133,7 @@ async fn a_disk_is_added_and_takes_its_share_under_load() {
     memory.verify(&s3).await;
     let found = status(&server);
     let drives = found["drives"].as_array().unwrap();
-    let new = drives.iter().find(|drive| drive["label"] == "disk-7").unwrap();
+    let new = drives.iter().find(|drive| drive["label"].as_str().is_some_and(|path| path.ends_with("disk-7"))).unwrap();
     // Clients have written over some of it meanwhile.
     assert!(new["chunks"].as_u64().unwrap() > 0, "{new}");
     let (audit, code) = server.ask(&["audit", "--physical"]);

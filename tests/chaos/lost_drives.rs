@@ -166,7 +166,8 @@ async fn a_drive_that_does_not_answer_is_gone_without_and_not_written_off() {
         let status: serde_json::Value = serde_json::from_str(&json).unwrap();
         let label = file.split_once('/').unwrap().0;
         let drives = status["drives"].as_array().unwrap();
-        let failing = drives.iter().find(|drive| drive["label"] == label).unwrap();
+        let failing =
+            drives.iter().find(|drive| drive["label"].as_str().is_some_and(|path| path.ends_with(label))).unwrap();
         assert_eq!(failing["state"], "active", "{failing}");
         assert!(failing["problem"].is_string() && status["fully_redundant"] == false, "{status}");
         launch = server.stop().0;

@@ -187,7 +187,7 @@ async fn the_meter_says_what_the_drives_say_at_every_step_of_a_drain() {
     let left = async || {
         let stripes = stripes(&s3).await;
         let chunks = stripes.values().flat_map(|stripe| &stripe.chunks);
-        chunks.filter(|chunk| chunk.label == "drive-3" && chunk.found == "there").count()
+        chunks.filter(|chunk| chunk.label.ends_with("drive-3") && chunk.found == "there").count()
     };
     let mut steps = 0;
     while left().await > 0 {
@@ -203,7 +203,13 @@ async fn the_meter_says_what_the_drives_say_at_every_step_of_a_drain() {
     }
     assert!(steps > 1, "it was empty at once");
     let began = Instant::now();
-    let is_drive = |status: &Value| status["drives"].as_array().unwrap().iter().any(|of| of["label"] == "drive-3");
+    let is_drive = |status: &Value| {
+        status["drives"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|of| of["label"].as_str().is_some_and(|path| path.ends_with("drive-3")))
+    };
     while is_drive(&asked(&s3, STATUS_PATH, "").await) {
         assert!(began.elapsed() < PATIENCE, "an empty drive is still in use");
         tokio::time::sleep(Duration::from_millis(50)).await;

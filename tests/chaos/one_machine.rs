@@ -152,7 +152,13 @@ async fn a_fresh_disk_takes_a_place_while_clients_write() {
     assert!(said.contains("disk-7") && said.contains("disk-3"), "{said}");
     let drives_of = |server: &Server| {
         let status: serde_json::Value = serde_json::from_str(&server.ask(&["status", "--json"]).0).unwrap();
-        status["drives"].as_array().unwrap().iter().find(|drive| drive["label"] == "disk-7").cloned().unwrap()
+        status["drives"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|drive| drive["label"].as_str().is_some_and(|path| path.ends_with("disk-7")))
+            .cloned()
+            .unwrap()
     };
     assert_eq!(drives_of(&server)["state"], "active");
     server.stop();

@@ -46,7 +46,11 @@ impl Objects {
 /// How many chunks the books have on a disk.
 fn chunks(server: &Server, disk: &str) -> Option<u64> {
     let status: Value = serde_json::from_str(&server.ask(&["status", "--json"]).0).unwrap();
-    status["drives"].as_array()?.iter().find(|drive| drive["label"] == disk)?["chunks"].as_u64()
+    status["drives"]
+        .as_array()?
+        .iter()
+        .find(|drive| drive["label"].as_str().is_some_and(|path| path.ends_with(disk)))?["chunks"]
+        .as_u64()
 }
 
 /// Waits until data and log are as safe as they were, and holds up nobody.

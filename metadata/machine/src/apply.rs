@@ -157,6 +157,7 @@ fn dispatch<S: RowSource + ?Sized>(
         Operation::DismissMember { member } => member::dismiss(rows, *member),
         Operation::RemoveNode(node) => member::remove(rows, context, *node),
         Operation::SetZone(node, zone) => member::set_zone(rows, *node, zone),
+        Operation::SetLocation(location) => topology::set_location(rows, location),
         Operation::LetVote(node, may) => member::let_vote(rows, context, *node, *may),
         Operation::SetQuota(id, quota) => quota::set(rows, *id, *quota),
         Operation::CreateBucket { name, owner, lock, acl } => {

@@ -42,7 +42,7 @@ pub use crate::batch::{Batch, FUNCTION_VERSION, PROPOSAL_OPERATIONS_MAX, Proposa
 pub use condition::{Conditions, EtagCondition, VersionChoice};
 pub use content::{ByteRange, ChosenPart, NewContent, NewExtent, NewPlace};
 pub use description::Description;
-pub use new_drive::{DriveMove, NewDrive};
+pub use new_drive::{DriveMove, Location, NewDrive};
 pub use profile_change::ProfileChange;
 pub use repair_order::RepairOrder;
 
@@ -647,4 +647,7 @@ pub enum Operation {
     /// Whether a node may have a vote from now on, as an operator wishes.
     #[n(61)]
     LetVote(#[n(0)] NodeId, #[n(1)] bool),
+    /// Records a node's address and the paths of its drives, by which operators name them.
+    #[n(75)]
+    SetLocation(#[n(0)] Location),
 }

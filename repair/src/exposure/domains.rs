@@ -110,7 +110,8 @@ mod tests {
         let mut rows = MapRows::default();
         let mut drives = BTreeMap::new();
         for (node, zone) in [(1, "a"), (2, "a"), (3, "b"), (4, "b")] {
-            let row = NodeRow { zone: zone.into(), joined: WallTime(0), voter: None, no_vote_since: None };
+            let row =
+                NodeRow { zone: zone.into(), joined: WallTime(0), voter: None, no_vote_since: None, address: None };
             rows.0.insert(NodeRow::key(&NodeId(node)), row.encode());
             for drive in [node, node + 10] {
                 let (since, changed) = (LogIndex(1), WallTime(0));

@@ -33,7 +33,10 @@ pub(crate) fn form<S: RowSource + ?Sized>(
     }
     let row = ClusterRow { id: *cluster, function: context.function, formed: context.time, buckets_made: 0 };
     rows.put(&(), row)?;
-    rows.put(node, NodeRow { zone: zone.clone(), joined: context.time, voter: Some(*voter), no_vote_since: None })?;
+    rows.put(
+        node,
+        NodeRow { zone: zone.clone(), joined: context.time, voter: Some(*voter), no_vote_since: None, address: None },
+    )?;
     rows.put(voter, topology::NOTHING_REPORTED)?;
     topology::add_drives(rows, context, *node, drives)?;
     rows.put(&ProfileId::STANDARD, ProfileRow { class: "STANDARD".into(), geometry: *standard })?;

@@ -41,7 +41,8 @@ pub(crate) fn register_node<S: RowSource + ?Sized>(
         if rows.first::<NodeRow>(&[Table::Node as u8], DRIVES_MAX)?.len() >= DRIVES_MAX {
             return Err(Refusal::TooLarge.into());
         }
-        let row = NodeRow { zone: zone.to_owned(), joined: context.time, voter: None, no_vote_since: None };
+        let row =
+            NodeRow { zone: zone.to_owned(), joined: context.time, voter: None, no_vote_since: None, address: None };
         rows.put(&node, row)?;
     }
     following_standard(rows, |rows| add_drives(rows, context, node, drives))?;

@@ -20,7 +20,7 @@ use cairn_core::{DriveId, Geometry, LogIndex, NodeId};
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
-use crate::operation::{DriveMove, NewDrive};
+use crate::operation::{DriveMove, Location, NewDrive};
 use crate::outcome::{Outcome, Refusal};
 use crate::row::{Row, Table};
 use crate::rows::cluster::ClusterRow;
@@ -155,6 +155,27 @@ pub(crate) fn move_drive<S: RowSource + ?Sized>(
     rows.put_at(&key, DriveRow { node: to, ..(*row).clone() })?;
     rows.remove::<NodeDriveRow>(&(from, drive))?;
     rows.put(&(to, drive), NodeDriveRow {})?;
+    Ok(Outcome::Done)
+}
+
+/// Changes names only: nothing that placement or repair depends on.
+pub(crate) fn set_location<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    Location { node, address, drives }: &Location,
+) -> Result<Outcome, Stop> {
+    let mut names = address.iter().chain(drives.iter().map(|(_, path)| path));
+    if drives.len() > DRIVES_MAX || names.any(|name| name.len() > NAME_BYTES_MAX) {
+        return Err(malformed("too many drives, or an address or path that is too long"));
+    }
+    let row = rows.get::<NodeRow>(node)?.ok_or_else(|| unknown("node"))?;
+    rows.put(node, NodeRow { address: address.clone(), ..(*row).clone() })?;
+    for (drive, path) in drives {
+        let row = rows.get::<DriveRow>(drive)?.ok_or_else(|| unknown("drive"))?;
+        if row.node != *node {
+            return Err(Refusal::Changed.into());
+        }
+        rows.put(drive, DriveRow { label: path.clone(), ..(*row).clone() })?;
+    }
     Ok(Outcome::Done)
 }
 

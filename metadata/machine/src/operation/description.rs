@@ -3,7 +3,7 @@
 
 use cairn_core::{BucketId, ObjectKey};
 
-use super::{DriveMove, NewContent, Operation, ProfileChange, VersionChoice};
+use super::{DriveMove, Location, NewContent, Operation, ProfileChange, VersionChoice};
 use crate::rows::config::BucketConfig;
 use crate::rows::manifest::ManifestId;
 use crate::rows::upload::UploadId;
@@ -71,6 +71,10 @@ impl Operation {
             Self::SeatVoter { voter } => plain("SeatVoter", format!("member={voter}")),
             Self::SetZone(node, zone) => plain("SetZone", format!("node={node} zone={zone:?}")),
             Self::LetVote(node, may) => plain("LetVote", format!("node={node} may={may}")),
+            Self::SetLocation(Location { node, address, drives }) => {
+                let address = address.as_deref().unwrap_or("-");
+                plain("SetLocation", format!("node={node} address={address} drives={}", drives.len()))
+            }
             Self::RemoveNode(node) => plain("RemoveNode", format!("node={node}")),
             Self::SetQuota(id, quota) => {
                 let most = |most: Option<u64>| most.map_or_else(|| "none".to_owned(), |most| most.to_string());

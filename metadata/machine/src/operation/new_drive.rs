@@ -30,3 +30,17 @@ pub struct DriveMove {
     #[n(2)]
     pub to: NodeId,
 }
+
+/// Where a node and its drives are.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Location {
+    /// The node.
+    #[n(0)]
+    pub node: NodeId,
+    /// The address on which it listens for other nodes; none for a standalone server.
+    #[n(1)]
+    pub address: Option<String>,
+    /// Drives of this node and their paths. Drives that are not listed keep their paths.
+    #[n(2)]
+    pub drives: Vec<(DriveId, String)>,
+}

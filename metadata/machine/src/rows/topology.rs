@@ -21,6 +21,10 @@ pub struct NodeRow {
     /// Since which entry an operator keeps it from voting; none where it may.
     #[n(3)]
     pub no_vote_since: Option<LogIndex>,
+    /// The address on which it listened for other nodes at its last start; none for a standalone server. Names the node in
+    /// diagnostics while it is down. Replication and chunk traffic use the address from gossip.
+    #[n(4)]
+    pub address: Option<String>,
 }
 
 impl Row for NodeRow {
@@ -36,7 +40,7 @@ impl Row for NodeRow {
     }
 
     fn weight(&self) -> usize {
-        48 + self.zone.len()
+        48 + self.zone.len() + self.address.as_ref().map_or(0, String::len)
     }
 
     cbor_row!();
@@ -80,7 +84,7 @@ pub struct DriveRow {
     /// When that was.
     #[n(4)]
     pub changed: WallTime,
-    /// What a person calls it: its directory when it was registered. Never used to find it.
+    /// The absolute path of its directory at the last start of its node. A name for operators, never used to open the drive.
     #[n(5)]
     pub label: String,
 }

@@ -1,8 +1,8 @@
 //! Examples of quotas, and of nodes that leave.
 
-use cairn_core::{BucketId, NodeId};
+use cairn_core::{BucketId, DriveId, NodeId};
 
-use crate::operation::Operation;
+use crate::operation::{Location, Operation};
 use crate::rows::bucket::Quota;
 
 pub(super) fn operations() -> Vec<(&'static str, Operation)> {
@@ -11,5 +11,13 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         ("remove_node", Operation::RemoveNode(NodeId(11))),
         ("set_zone", Operation::SetZone(NodeId(11), "east".into())),
         ("let_vote", Operation::LetVote(NodeId(11), false)),
+        (
+            "set_location",
+            Operation::SetLocation(Location {
+                node: NodeId(11),
+                address: Some("10.0.0.1:7000".into()),
+                drives: vec![(DriveId(1), "/mnt/a".into())],
+            }),
+        ),
     ]
 }

@@ -186,3 +186,23 @@ fn remove_node_sees_a_member_beyond_the_first_thousand() {
     join(&mut lab, OTHER);
     assert!(matches!(refusal(&lab.one(GATE, Operation::RemoveNode(OTHER))), Some(Refusal::NodeInUse { .. })));
 }
+
+#[test]
+fn set_location_renames_only_the_drives_of_its_own_node() {
+    let (mut lab, _) = Lab::formed();
+    let (own, foreign) = (DriveId(900), DriveId(0));
+    let drives = vec![NewDrive { id: own, weight: 2, label: "/old".into() }];
+    lab.alone(Operation::RegisterNode { node: OTHER, zone: String::new(), drives });
+    let (node, drive) = (lab.get::<NodeRow>(&OTHER).unwrap(), lab.get::<DriveRow>(&own).unwrap());
+    let address = Some("10.0.0.2:7000".to_owned());
+    let set = |drive, path: &str| {
+        let drives = vec![(drive, path.to_owned())];
+        Operation::SetLocation(crate::operation::Location { node: OTHER, address: address.clone(), drives })
+    };
+    assert_eq!(refusal(&lab.one(GATE, set(foreign, "/new"))), Some(&Refusal::Changed));
+    assert!(refusal(&lab.one(GATE, set(own, &"x".repeat(513)))).is_some());
+    assert_eq!(lab.get::<NodeRow>(&OTHER).unwrap(), node, "a refused operation has no effect");
+    assert_eq!(lab.one(GATE, set(own, "/new")), Outcome::Done);
+    assert_eq!(lab.get::<NodeRow>(&OTHER).unwrap(), NodeRow { address, ..node });
+    assert_eq!(lab.get::<DriveRow>(&own).unwrap(), DriveRow { label: "/new".into(), ..drive });
+}

@@ -178,7 +178,13 @@ fn garbage_waits_for_a_majority_of_voters_and_for_every_session() {
     let (mut lab, _) = Lab::formed();
     let voters = |lab: &mut Lab, runs: &[u64]| {
         for (voter, &run) in (VOTER..).zip(runs) {
-            let row = NodeRow { zone: String::new(), joined: WallTime(0), voter: Some(voter), no_vote_since: None };
+            let row = NodeRow {
+                zone: String::new(),
+                joined: WallTime(0),
+                voter: Some(voter),
+                no_vote_since: None,
+                address: None,
+            };
             let node = if voter == VOTER { NODE } else { NodeId(voter) };
             let run = VoterRow { run_index: LogIndex(run), node: None };
             lab.rows.apply([(NodeRow::key(&node), Some(row.encode())), (VoterRow::key(&voter), Some(run.encode()))]);
@@ -203,7 +209,7 @@ fn garbage_waits_for_a_majority_of_voters_and_for_every_session() {
         assert_eq!(due_until(&lab.rows).unwrap(), LogIndex(passed + 1), "{runs:?}");
     }
     // A node that does not vote has no say.
-    let row = NodeRow { zone: String::new(), joined: WallTime(0), voter: None, no_vote_since: None };
+    let row = NodeRow { zone: String::new(), joined: WallTime(0), voter: None, no_vote_since: None, address: None };
     lab.rows.apply([(NodeRow::key(&NodeId(70)), Some(row.encode()))]);
     voters(&mut lab, &[4]);
     assert_eq!(due_until(&lab.rows).unwrap(), LogIndex(5));
