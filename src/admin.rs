@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_cluster::{ListenerMeter, Members, Pool, Profile};
+use cairn_cluster::{ListenerMeter, Members, Pool, Profile, Standing};
 use cairn_core::{BucketName, ChunkStore as _, Clock, DriveId, Drives, follow};
 use cairn_gateway::admin::AdminApi;
 use cairn_metadata::{ChangeError, Client, MetadataNode};
@@ -23,6 +23,7 @@ use crate::dev::directories::in_one_line;
 use crate::doctor;
 use crate::drain;
 use crate::log::{self, answer::LogFault};
+use crate::names::Names;
 use crate::node::removal::{self, RemovalError};
 use crate::node::stopping::{self, StoppingError};
 use crate::on_site;
@@ -32,6 +33,8 @@ use crate::raft;
 use crate::rebalance;
 use crate::repair;
 use crate::secret;
+use crate::status::probe::Probes;
+use crate::status::quorum::{LocalState, NoQuorumReport};
 use crate::status::{self, Engine, Sources, Status, nodes};
 use crate::ties::doorkeeper::Doorkeeper;
 use crate::ties::steward::Me;
@@ -45,6 +48,12 @@ pub const STATUS_PATH: &str = "/.cairn/v1/status";
 
 /// Where a drive is taken in: `POST`, with `new` and `old` in the query.
 pub const DRIVES_PATH: &str = "/.cairn/v1/drives";
+
+/// How long a read may take before the other voters are probed. With a quorum it takes milliseconds.
+const PROBE_AFTER: Duration = Duration::from_millis(250);
+
+/// The earliest time at which a lost quorum is reported. A voter that has just returned may still fail a probe.
+const REPORT_AFTER: Duration = Duration::from_secs(1);
 
 /// The answers of one process.
 #[derive(Debug)]
@@ -110,17 +119,39 @@ impl Admin {
             && let Leadership::Following(leader) = self.meter.leadership()
             && leader.node != outlook.me.node
         {
-            match telling::ask(&outlook.pool, leader.node).await {
+            let standing = outlook.members.borrow().standing(leader.node);
+            let response = match standing {
+                Standing::Alive => telling::ask(&outlook.pool, leader.node).await,
+                Standing::Suspect | Standing::Dead => Err("it is unreachable".to_owned()),
+            };
+            match response {
                 Ok(status) => return Ok(status),
                 Err(error) => {
                     let mut status = self.own_status().await?;
-                    status.reasons.push(format!("the node that counts does not answer: {error}"));
+                    let names = Names::read(&self.client.read_stale()).map_err(|error| error.to_string())?;
+                    let reason = format!("the repair coordinator {} does not respond: {error}", leader.node);
+                    status.reasons.push(names.in_text(&reason));
                     status.fully_redundant = false;
                     return Ok(status);
                 }
             }
         }
         self.own_status().await
+    }
+
+    /// The status for an operator: checked against what the nodes respond now, and with advice.
+    async fn probed_status(&self) -> Result<Status, String> {
+        let outlook = self.outlook.as_ref();
+        let (status, probes) = futures::join!(self.status(), Probes::of_alive(outlook));
+        let mut status = status?;
+        probes.apply(&mut status);
+        for (drive, count) in self.own.damaged() {
+            status.note_damaged(drive, count);
+        }
+        let certificates = expiry::advise(outlook, self.certificates.ends(), &status.nodes, &probes, self.clock.wall());
+        status.advice.extend(certificates);
+        status.advice.extend(doctor::secrets::undecryptable_keys_advice(status.undecryptable_access_keys));
+        Ok(status)
     }
 
     /// A page of the log.
@@ -263,6 +294,33 @@ impl Admin {
 
 #[async_trait::async_trait]
 impl AdminApi for Admin {
+    async fn report_without_quorum(&self) -> Option<Bytes> {
+        let outlook = self.outlook.as_ref()?;
+        let (node, drives, own, clock) = (&self.node, &*self.drives, &*self.own, &*self.clock);
+        let local = LocalState { node, outlook, drives, own, clock, ready: true };
+        let lost = async {
+            let earliest = tokio::time::sleep(REPORT_AFTER);
+            tokio::time::sleep(PROBE_AFTER).await;
+            let report = local.report().await;
+            earliest.await;
+            match report {
+                // A majority is there, so an election is probably under way: the read decides.
+                Ok(report) if !report.quorum.is_lost() => std::future::pending().await,
+                report => report,
+            }
+        };
+        let read = tokio::select! {
+            biased;
+            read = self.client.read() => read.map(drop).map_err(|_| None),
+            report = lost => Err(Some(report)),
+        };
+        let report = match read.err()? {
+            Some(report) => report,
+            None => local.report().await,
+        };
+        Some(report_body(report))
+    }
+
     async fn call(&self, method: &Method, path: &str, query: &str, _body: Bytes) -> (StatusCode, Bytes) {
         match (method, path) {
             (&Method::POST, "drives") => self.take_in(query).await,
@@ -278,13 +336,8 @@ impl AdminApi for Admin {
                 Ok(()) => json(StatusCode::OK, &serde_json::json!({ "done": true })),
                 Err((status, error)) => json(status, &Failure { error }),
             },
-            (&Method::GET, "status") => match self.status().await {
-                Ok(mut status) => {
-                    let (outlook, own) = (self.outlook.as_ref(), self.certificates.ends());
-                    status.advice = expiry::advise(outlook, own, &status.nodes, self.clock.wall()).await;
-                    status.advice.extend(doctor::secrets::undecryptable_keys_advice(status.undecryptable_access_keys));
-                    json(StatusCode::OK, &status)
-                }
+            (&Method::GET, "status") => match self.probed_status().await {
+                Ok(status) => json(StatusCode::OK, &status),
                 Err(error) => json(StatusCode::SERVICE_UNAVAILABLE, &Failure { error }),
             },
             (&Method::GET, "log") => self.log(query).await,
@@ -329,10 +382,19 @@ impl AdminApi for Admin {
                 }
             }
             (&Method::GET, "audit") => self.audit(query).await,
-            (&Method::GET, "raft") => json(StatusCode::OK, &raft::look(&self.node, &self.client)),
+            (&Method::GET, "raft") => json(StatusCode::OK, &raft::look(&self.node)),
             (&Method::POST, "raft") => self.change_members(query).await,
             _ => json(StatusCode::NOT_FOUND, &Failure { error: format!("nothing answers {method} {path}") }),
         }
+    }
+}
+
+/// The body of a 503 response that reports a lost quorum.
+pub(crate) fn report_body(report: Result<NoQuorumReport, cairn_machine::RowError>) -> Bytes {
+    let status = StatusCode::SERVICE_UNAVAILABLE;
+    match report {
+        Ok(report) => json(status, &report).1,
+        Err(error) => refusal(status, format!("no quorum, and the local metadata cannot be read: {error}")).1,
     }
 }
 

@@ -7,6 +7,7 @@ use std::pin::pin;
 
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::again::{self, Ended, Failed};
 use crate::ask::target::{RunningNode, nodes_path, read_nodes, write_nodes};
@@ -107,6 +108,14 @@ async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), PlaceErr
     Ok((listener, taken))
 }
 
+/// Prints a line if the handle is not dropped within a second. A task of its own, because opening drives blocks the caller.
+pub fn print_if_slow() -> AbortOnDropHandle<()> {
+    AbortOnDropHandle::new(tokio::spawn(async {
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        say::line("Cairn is starting: opening the drives and replaying the log");
+    }))
+}
+
 /// Serves until it is told to end, or fails in a way that only another start mends. `drives` says where they are. After a failure the
 /// place stays taken: who connects waits for the next start.
 pub async fn serve(
@@ -194,16 +203,8 @@ fn greet(greeting: &Greeting<'_>, assembly: &Assembly, warnings: &[String]) {
             "  WARNING      {address} is not loopback and there is no TLS: whoever shares the network can read along"
         ));
     }
-    let json = |name: &str| {
-        let path = Credentials::path_in(state);
-        format!("$(python3 -c 'import json; print(json.load(open(\"{}\"))[\"{name}\"])')", path.display())
-    };
     say::line("");
-    say::line(format_args!(
-        "export AWS_ACCESS_KEY_ID={} AWS_SECRET_ACCESS_KEY={}",
-        json("access_key"),
-        json("secret_key")
-    ));
+    say::line(format_args!("eval \"$(cairn env --dir {})\"", state.display()));
     say::line(format_args!("aws --endpoint-url {endpoint} --region us-east-1 s3 mb s3://stones"));
     say::line(format_args!("aws --endpoint-url {endpoint} --region us-east-1 s3 cp README.md s3://stones/"));
     say::line("");

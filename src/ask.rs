@@ -1,6 +1,9 @@
 //! Asking a running server: where it is, how a question is signed, and what came back.
 
 pub mod consent;
+pub mod env;
+pub mod failover;
+pub mod peers;
 pub mod signature;
 pub mod target;
 pub mod trust;
@@ -14,6 +17,8 @@ use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use serde::Deserialize;
 
+use crate::status::quorum::NoQuorumReport;
+pub use failover::Failover;
 pub use target::Target;
 pub use trust::Trust;
 
@@ -46,6 +51,9 @@ pub enum AskError {
         /// What happened instead.
         what: String,
     },
+    /// The node has no quorum, and reports what it knows locally.
+    #[error("{}", .0.error)]
+    NoQuorum(Box<NoQuorumReport>),
     /// The server will not, or cannot.
     #[error("{said}")]
     Refused {
@@ -120,21 +128,51 @@ pub async fn any(targets: &[Target], path: &str, clock: &dyn Clock) -> Result<By
     one_of(targets, Question::get(path, ""), clock).await
 }
 
-/// Asks one after the other until one answers. Whoever refuses has answered; a node without a majority has not.
+/// Sends the request to one responsive target after the other, until one returns something other than a server error.
 pub async fn one_of(targets: &[Target], question: Question<'_>, clock: &dyn Clock) -> Result<Bytes, AskError> {
-    let mut last = None;
-    for target in targets {
+    Ok(first_of(targets, question, clock).await?.1)
+}
+
+/// The same, and which target that was.
+pub async fn first_of<'t>(
+    targets: &'t [Target],
+    question: Question<'_>,
+    clock: &dyn Clock,
+) -> Result<(&'t Target, Bytes), AskError> {
+    let (mut failover, mut last) = (Failover::new(targets), None);
+    loop {
+        let target = match failover.next().await {
+            Ok(target) => target,
+            Err(error) => return Err(last.unwrap_or(error)),
+        };
         match ask(target, question, clock).await {
-            Err(error @ (AskError::Silent { .. } | AskError::Refused { status: 500.., .. })) => last = Some(error),
-            answer => return answer,
+            // A node's own explanation is worth more than the silence of another.
+            Err(error @ AskError::Silent { .. }) => last = last.or(Some(error)),
+            Err(error @ AskError::Refused { status: 500.., .. }) => last = Some(error),
+            answer => return Ok((target, answer?)),
         }
     }
-    let nobody = || AskError::Silent { endpoint: "any node".to_owned(), what: "none serves".to_owned() };
-    Err(last.unwrap_or_else(nobody))
 }
 
 /// Asks one server and returns the body.
 pub async fn ask(target: &Target, question: Question<'_>, clock: &dyn Clock) -> Result<Bytes, AskError> {
+    let (status, body) = send(target, question, Some(clock.wall())).await?;
+    if status.is_success() {
+        return Ok(body);
+    }
+    if let Ok(report) = serde_json::from_slice(&body) {
+        return Err(AskError::NoQuorum(report));
+    }
+    let status = status.as_u16();
+    Err(AskError::Refused { status, said: in_words(target.endpoint.trim_end_matches('/'), status, &body) })
+}
+
+/// Sends one request, signed if a time is given.
+async fn send(
+    target: &Target,
+    question: Question<'_>,
+    signed_at: Option<cairn_core::WallTime>,
+) -> Result<(hyper::StatusCode, Bytes), AskError> {
     let Question { does, path, query, patience } = question;
     let endpoint = target.endpoint.trim_end_matches('/').to_owned();
     let address = || AskError::Address(endpoint.clone());
@@ -148,9 +186,9 @@ pub async fn ask(target: &Target, question: Question<'_>, clock: &dyn Clock) -> 
     let method = if does { hyper::Method::POST } else { hyper::Method::GET };
     let host = uri.authority().ok_or_else(address)?.as_str().to_owned();
     let asked = signature::Request { method: method.as_str(), host: &host, path, query, has_body: false };
-    let signed = signature::sign(asked, &target.credentials, clock.wall());
+    let signed = signed_at.map(|now| signature::sign(asked, &target.credentials, now));
     let mut request = hyper::Request::builder().method(method).uri(uri);
-    for (name, value) in signed {
+    for (name, value) in signed.into_iter().flatten() {
         request = request.header(name, value);
     }
     let request = request.body(Full::<Bytes>::default()).map_err(|_| address())?;
@@ -164,13 +202,7 @@ pub async fn ask(target: &Target, question: Question<'_>, clock: &dyn Clock) -> 
         let body = body.map_err(|error| silent(error.to_string()))?.to_bytes();
         Ok::<_, AskError>((status, body))
     };
-    let (status, body) =
-        tokio::time::timeout(patience, answer).await.map_err(|_| silent(format!("nothing within {patience:?}")))??;
-    if status.is_success() {
-        return Ok(body);
-    }
-    let status = status.as_u16();
-    Err(AskError::Refused { status, said: in_words(&endpoint, status, &body) })
+    tokio::time::timeout(patience, answer).await.map_err(|_| silent(format!("nothing within {patience:?}")))?
 }
 
 /// The innermost cause says most: `connection refused` rather than `client error`.

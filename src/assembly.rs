@@ -323,7 +323,7 @@ impl Assembly {
         });
         if let Some(ties) = &ties {
             ties.telling.serve(admin.clone());
-            ties.introducing.show(certificates, drives.clone());
+            ties.introducing.show(certificates, drives.clone(), own.clone());
             ties.introducing.be_ready(true);
         }
         let surroundings = Surroundings {
@@ -395,6 +395,11 @@ impl Assembly {
     /// The drives that it reaches.
     pub fn drives(&self) -> &Drives {
         &self.admin.drives
+    }
+
+    /// The other nodes as gossip reports them; none for a standalone server.
+    pub fn members(&self) -> Option<cairn_core::follow::Receiver<Arc<cairn_cluster::Members>>> {
+        self.ties.as_ref().map(Ties::members)
     }
 
     /// Which node this is.

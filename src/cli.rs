@@ -90,11 +90,14 @@ pub enum Command {
     Doctor(AdminArgs),
     /// Say whether the data is safe: drives, redundancy, what is being repaired.
     ///
-    /// Exit code: 0 when everything is fully redundant, 3 when it is not, 1 when nobody answers.
+    /// Exit code: 0 when everything is fully redundant, 3 when it is not or there is no quorum, 1 when no node responds.
     #[command(
         after_help = "Examples:\n  cairn status --dir ./cairn-data\n  cairn status --endpoint http://127.0.0.1:9000 --json"
     )]
     Status(AdminArgs),
+    /// Print the root key and the endpoint as environment variables for S3 clients.
+    #[command(after_help = "Example:\n  eval \"$(cairn env)\" && aws s3 ls")]
+    Env(AdminArgs),
     /// Look at drives, and replace them.
     #[command(subcommand)]
     Drive(DriveCommand),
@@ -203,6 +206,8 @@ pub struct NodeArgs {
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
     /// List the nodes: who is alive, who votes, who leads.
+    ///
+    /// Exit code: 0, 3 when there is no quorum and the list may be stale, 1 when no node responds.
     #[command(after_help = "Example:\n  cairn node ls --json")]
     Ls(AdminArgs),
     /// Print a token with which other machines join the cluster of this one.
@@ -272,6 +277,8 @@ pub enum BucketCommand {
 #[derive(Debug, Subcommand)]
 pub enum DriveCommand {
     /// List the drives: state, what they hold, what is free, how fast they answer, how far the scrub is.
+    ///
+    /// Exit code: 0, 3 when there is no quorum and the list may be stale, 1 when no node responds.
     #[command(after_help = "Example:\n  cairn drive ls")]
     Ls(AdminArgs),
     /// Give the place of a lost drive to a fresh one: the old one is declared lost, and what it held is rebuilt.
@@ -385,6 +392,8 @@ pub struct AuditArgs {
 #[derive(Debug, Subcommand)]
 pub enum RaftCommand {
     /// List the members: who leads, who votes, how far each is.
+    ///
+    /// Exit code: 0, 3 when there is no quorum and the list may be stale, 1 when no node responds.
     #[command(after_help = "Example:\n  cairn raft status")]
     Status(AdminArgs),
     /// Give a member a vote, once it has caught up; also one whose node was removed.

@@ -105,7 +105,9 @@ async fn one_process(args: DevArgs) -> anyhow::Result<()> {
     let identities = plan.present.iter().map(|(_, identity)| *identity);
     let cluster = key_files::load_or_create_cluster_file(&args.dir, identities, &*parts.entropy)?;
     let root_key = RootKeySources { demanded, saved: Credentials::saved_in(&args.dir) };
+    let slow = alone::print_if_slow();
     let assembly = Assembly::start(parts, &args.dir, &plan, &cluster, root_key, repair, gateway).await?;
+    drop(slow);
     if let Some(label) = &args.forgets {
         forgetful::make(&assembly, label)?;
     }

@@ -2,6 +2,7 @@
 //! this machine.
 
 pub mod nodes;
+pub mod remedies;
 pub mod secrets;
 
 use std::collections::BTreeMap;
@@ -14,20 +15,28 @@ use serde::{Deserialize, Serialize};
 use self::nodes::{Examined, NODES_PATH};
 use crate::admin::STATUS_PATH;
 use crate::ask::target::usual_directory;
-use crate::ask::{self, Target};
+use crate::ask::{self, AskError, Target};
 use crate::cli::AdminArgs;
+use crate::status::quorum::{NoQuorumReport, Quorum};
 use crate::status::{Drive, Status};
 use crate::tls::expiry;
 
 /// What was found.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// Whether nothing is wrong now.
     pub sound: bool,
     /// What is wrong now, in sentences.
     pub wrong: Vec<String>,
+    /// What to do about it, where the sentence does not say so itself.
+    pub remedies: Vec<String>,
+    /// What needs attention although nothing fails now.
+    pub warnings: Vec<String>,
     /// What would be better, in sentences.
     pub advice: Vec<String>,
+    /// The voters, if there is no quorum.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quorum: Option<Quorum>,
 }
 
 /// Looks through a status.
@@ -56,7 +65,22 @@ pub fn examine(status: &Status) -> Report {
         advice.push(format!("{} drives: with three one may be lost, with six any two", live.len()));
     }
     advice.extend(secrets::undecryptable_keys_advice(status.undecryptable_access_keys));
-    Report { sound: status.fully_redundant, wrong: status.reasons.clone(), advice }
+    Report {
+        sound: status.fully_redundant,
+        wrong: status.reasons.clone(),
+        remedies: remedies::remedies(status),
+        warnings: status.damage_warnings().collect(),
+        advice,
+        quorum: None,
+    }
+}
+
+impl From<NoQuorumReport> for Report {
+    fn from(report: NoQuorumReport) -> Self {
+        let NoQuorumReport { stale, quorum, mut reasons, remedies, .. } = report;
+        reasons.insert(0, format!("no quorum: {}", quorum.summary()));
+        Self { wrong: reasons, remedies, warnings: vec![stale], quorum: Some(quorum), ..Self::default() }
+    }
 }
 
 impl Report {
@@ -71,11 +95,23 @@ impl Report {
 /// Asks a server, and looks at what lies on this machine.
 pub async fn run(args: &AdminArgs) -> anyhow::Result<Report> {
     let (targets, clock) = (Target::find(args)?, SystemClock::start());
-    let status: Status = serde_json::from_slice(&ask::any(&targets, STATUS_PATH, &*clock).await?)?;
-    let mut report = examine(&status);
-    let found: Vec<Examined> = serde_json::from_slice(&ask::any(&targets, NODES_PATH, &*clock).await?)?;
-    report.add(nodes::judge(&found));
-    report.add(expiry::judge(found.iter().map(|node| (node.name(), node.certificates)), clock.wall()));
+    let of_cluster = async {
+        let status: Status = serde_json::from_slice(&ask::any(&targets, STATUS_PATH, &*clock).await?)?;
+        let mut report = examine(&status);
+        let found: Vec<Examined> = serde_json::from_slice(&ask::any(&targets, NODES_PATH, &*clock).await?)?;
+        report.add(nodes::judge(&found));
+        report.add(expiry::judge(found.iter().map(|node| (node.name(), node.certificates)), clock.wall()));
+        anyhow::Ok((report, status))
+    };
+    let (mut report, status) = match of_cluster.await {
+        Ok(found) => found,
+        Err(error) => {
+            return match error.downcast()? {
+                AskError::NoQuorum(report) => Ok(Report::from(*report)),
+                error => Err(error.into()),
+            };
+        }
+    };
     if args.endpoint.is_none() {
         let dir = args.dir.clone().unwrap_or_else(usual_directory);
         report.add((secrets::examine(&dir), secrets::shared_device_advice(&dir, &status)?.into_iter().collect()));
@@ -87,11 +123,19 @@ pub async fn run(args: &AdminArgs) -> anyhow::Result<Report> {
 pub fn show(report: &Report) -> String {
     let mut text = String::new();
     let mut line = |line: &str| writeln!(text, "{line}").expect("a string takes every line");
-    line(if report.sound { "Nothing is wrong now." } else { "Something is wrong now:" });
+    line(match (report.sound, report.warnings.is_empty()) {
+        (true, true) => "Nothing is wrong now.",
+        (true, false) => "Nothing is failing now, but there are warnings.",
+        (false, _) => "Something is wrong now:",
+    });
     report.wrong.iter().for_each(|wrong| line(&format!("  - {wrong}")));
-    if !report.advice.is_empty() {
-        line("Advice:");
-        report.advice.iter().for_each(|advice| line(&format!("  - {advice}")));
+    for (heading, items) in
+        [("What to do:", &report.remedies), ("Warnings:", &report.warnings), ("Advice:", &report.advice)]
+    {
+        if !items.is_empty() {
+            line(heading);
+            items.iter().for_each(|item| line(&format!("  - {item}")));
+        }
     }
     text
 }

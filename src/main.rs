@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use cairn::ask::{self, Target};
+use cairn::ask::{self, AskError, Target};
 use cairn::assembly::newcomers::TakenIn;
 use cairn::cli::{
     AdminArgs, BucketCommand, Cli, Command, DrainArgs, DriveCommand, LogCommand, NodeArgs, NodeCommand, PlaceArgs,
@@ -19,6 +19,7 @@ use cairn::cli::{
 use cairn::node::making::Made;
 use cairn::raft::{self, Change, RaftStatus};
 use cairn::status::Status;
+use cairn::status::quorum::NoQuorumReport;
 use cairn::{
     audit, bench, bucket, dev, doctor, drain, log, log_lines, node, on_site, placement, profile, rebalance, repair,
     say, secret, server, show, unreadable, zone,
@@ -102,11 +103,10 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             print(&args, &report, doctor::show(&report))?;
             Ok(if report.sound { ExitCode::SUCCESS } else { ExitCode::from(NOT_AS_IT_SHOULD_BE) })
         }
-        Command::Node(NodeArgs { command: Some(NodeCommand::Ls(args)), .. }) => {
-            let nodes = status(&args)?.nodes;
-            print(&args, &nodes, show::nodes(&nodes))?;
-            Ok(ExitCode::SUCCESS)
-        }
+        Command::Node(NodeArgs { command: Some(NodeCommand::Ls(args)), .. }) => match status(&args) {
+            Ok(Status { nodes, .. }) => print(&args, &nodes, show::nodes(&nodes)).map(|()| ExitCode::SUCCESS),
+            Err(error) => no_quorum(&args, error, |report| show::nodes(&report.nodes)),
+        },
         Command::Node(NodeArgs { command: Some(NodeCommand::Drain(args)), .. }) => drain(&args, true),
         Command::Node(args) => {
             log_lines::start();
@@ -115,8 +115,17 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             runtime.shutdown_timeout(SHUTDOWN_PATIENCE);
             result.map(|()| ExitCode::SUCCESS)
         }
+        Command::Env(args) => {
+            let variables = ask::env::variables(&args)?;
+            print(&args, &variables, ask::env::exports(&variables))?;
+            Ok(ExitCode::SUCCESS)
+        }
         Command::Status(args) => {
-            let status = status(&args)?;
+            let tables = |report: &NoQuorumReport| show::nodes(&report.nodes) + "\n" + &show::drives(&report.drives);
+            let status = match status(&args) {
+                Ok(status) => status,
+                Err(error) => return no_quorum(&args, error, tables),
+            };
             print(&args, &status, show::status(&status))?;
             Ok(if status.fully_redundant { ExitCode::SUCCESS } else { ExitCode::from(NOT_AS_IT_SHOULD_BE) })
         }
@@ -145,11 +154,12 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             say::answer(args.json, &renewed, &renewed)?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Drive(DriveCommand::Ls(args)) => {
-            let drives = status(&args)?.drives;
-            print(&args, &drives, show::drives_in_detail(&drives))?;
-            Ok(ExitCode::SUCCESS)
-        }
+        Command::Drive(DriveCommand::Ls(args)) => match status(&args) {
+            Ok(Status { drives, .. }) => {
+                print(&args, &drives, show::drives_in_detail(&drives)).map(|()| ExitCode::SUCCESS)
+            }
+            Err(error) => no_quorum(&args, error, |report| show::drives_in_detail(&report.drives)),
+        },
         Command::Bucket(BucketCommand::Ls(args)) => {
             let buckets = asking()?.block_on(bucket::command::list(&args, None))?;
             print(&args, &buckets, bucket::command::show(&buckets))?;
@@ -201,11 +211,10 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             print(&server, &found, on_site::command::show_disk(&found))?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Raft(RaftCommand::Status(args)) => {
-            let status = asking()?.block_on(raft::command::status(&args))?;
-            print(&args, &status, raft::command::show(&status))?;
-            Ok(ExitCode::SUCCESS)
-        }
+        Command::Raft(RaftCommand::Status(args)) => match asking()?.block_on(raft::command::status(&args)) {
+            Ok(status) => print(&args, &status, raft::command::show(&status)).map(|()| ExitCode::SUCCESS),
+            Err(error) => no_quorum(&args, error, |report| raft::command::show(&report.raft)),
+        },
         Command::Raft(RaftCommand::Add(args)) => raft(&args, Change::Add),
         Command::Raft(RaftCommand::Remove { fewer, args }) => {
             raft(&args, |member| Change::Remove { member, lowers: fewer })
@@ -287,7 +296,7 @@ fn asking() -> std::io::Result<tokio::runtime::Runtime> {
 fn change_drives(args: &AdminArgs, old: Option<&str>, new: &Path) -> anyhow::Result<ExitCode> {
     // The server has a working directory of its own.
     let new = std::path::absolute(new)?;
-    let targets = Target::find(args)?;
+    let targets = Target::local(args)?;
     let [target] = &targets[..] else {
         anyhow::bail!(
             "several nodes run here: name the one that the drive is for by --endpoint, as `cairn node ls` shows it"
@@ -305,6 +314,17 @@ fn status(args: &AdminArgs) -> anyhow::Result<Status> {
     let targets = Target::find(args)?;
     let answer = asking()?.block_on(ask::any(&targets, cairn::admin::STATUS_PATH, &*SystemClock::start()))?;
     Ok(serde_json::from_slice(&answer)?)
+}
+
+/// Prints the report of a node without a quorum, followed by `details`. Any other error is returned.
+fn no_quorum(
+    args: &AdminArgs,
+    error: anyhow::Error,
+    details: impl FnOnce(&NoQuorumReport) -> String,
+) -> anyhow::Result<ExitCode> {
+    let Some(AskError::NoQuorum(report)) = error.downcast_ref() else { return Err(error) };
+    print(args, report, show::no_quorum(report) + &details(report))?;
+    Ok(ExitCode::from(NOT_AS_IT_SHOULD_BE))
 }
 
 fn print(args: &AdminArgs, value: &impl serde::Serialize, table: String) -> anyhow::Result<()> {

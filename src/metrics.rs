@@ -70,7 +70,7 @@ impl Metrics {
         engines::register(cairn, &self.admin.engines());
         table::total(cairn, "disk_syncs", "Times that a file or a directory was synced to its disk", real::syncs());
         runs::register(cairn, &self.admin.node.status());
-        members::register(cairn, &raft::look(&self.admin.node, &self.admin.client).members);
+        members::register(cairn, &raft::look(&self.admin.node).members);
         certificates::register(cairn, self.admin.certificates.ends(), self.admin.clock.wall());
         if let Some(outlook) = &self.admin.outlook {
             peers::register(cairn, outlook.answered.counts());

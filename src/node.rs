@@ -12,6 +12,7 @@ pub mod passes;
 pub mod recovery;
 pub mod removal;
 pub mod renewing;
+pub mod startup;
 pub mod stopping;
 pub mod token;
 pub mod turning_away;
@@ -43,6 +44,7 @@ use tokio::net::unix::pipe;
 
 use crate::again::{self, Again};
 use crate::alone::Ending;
+use crate::ask::peers;
 use crate::ask::target::{RunningNode, nodes_path, tell_node};
 use crate::assembly::member::{MemberOptions, Roles};
 use crate::assembly::{Assembly, Parts};
@@ -51,6 +53,7 @@ use crate::credentials::Credentials;
 use crate::master_keys;
 use crate::node::cluster_file::{ClusterFile, ClusterFileError};
 use crate::node::config::{NodeConfig, Patience, Role};
+use crate::node::startup::Startup;
 use crate::node::wrong_clock::WrongClock;
 use crate::ties::doorkeeper::Doorkeeper;
 use crate::ties::{GOSSIP_EVERY, Hearing};
@@ -121,6 +124,7 @@ pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
                 demanded.clone(),
             )
         };
+        let (startup, printing) = (options.startup.clone(), options.startup.clone().print_slow_phases());
         let starting = Assembly::join(parts.clone(), options, repair_config(&config.patience), gateway);
         let assembly = tokio::select! {
             biased;
@@ -128,8 +132,10 @@ pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
             ended = &mut input => return Ok(ended?),
             outdated = renewing::outdated(&keys) => return Err(outdated.into()),
             assembly = starting => assembly?,
-            never = turn_away(listener.as_ref()) => match never {},
+            never = turn_away(listener.as_ref(), tls.clone(), startup) => match never {},
         };
+        drop(printing);
+        let _peers = config.told_in.clone().zip(assembly.members()).map(|(dir, members)| peers::keep(dir, members));
         // In this order: whoever has had an answer may run a command next.
         tell(&config, &assembly, s3)?;
         let serving = listener.as_ref().map(again::another).transpose()?.map(|listener| assembly.serve(listener));
@@ -196,9 +202,9 @@ fn gateway_config(config: &NodeConfig, tls: Option<Arc<Tls>>) -> GatewayConfig {
     GatewayConfig { signature_v2: config.signature_v2, tls, balancer_patience, ..GatewayConfig::default() }
 }
 
-async fn turn_away(listener: Option<&TcpListener>) -> Infallible {
+async fn turn_away(listener: Option<&TcpListener>, tls: Option<Arc<Tls>>, startup: Arc<Startup>) -> Infallible {
     match listener {
-        Some(listener) => turning_away::turn_away(listener).await,
+        Some(listener) => turning_away::turn_away(listener, tls, startup).await,
         None => std::future::pending().await,
     }
 }
@@ -243,6 +249,7 @@ fn member_options(
         sessions: session_policy(&config.patience),
         function: cairn_machine::FUNCTION_VERSION,
         hearing: Hearing::Gossip,
+        startup: Arc::default(),
         network: network.clone(),
         demanded,
         first_key: config.told_in.as_deref().and_then(Credentials::saved_in),

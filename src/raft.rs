@@ -12,11 +12,11 @@
 
 pub mod command;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_cluster::Standing;
 use cairn_core::NodeId;
+use cairn_machine::RowError;
 use cairn_metadata::{ChangeError, Client, MemberStatus, MetadataNode, ProposeError};
 use serde::{Deserialize, Serialize};
 
@@ -98,6 +98,15 @@ impl RaftStatus {
         self.leader == Some(self.member)
     }
 
+    /// The same view without a leader: a node keeps naming the last one after the quorum is lost.
+    pub fn without_leader(mut self) -> Self {
+        self.leader = None;
+        for member in self.members.iter_mut().filter(|member| member.part == "leads") {
+            "votes".clone_into(&mut member.part);
+        }
+        self
+    }
+
     /// The member that an argument names: a member id, or the address or id of its node.
     pub fn find(&self, name: &str) -> anyhow::Result<u64> {
         let is_match = |member: &&Member| member.node == name || member.address.as_deref() == Some(name);
@@ -111,15 +120,12 @@ impl RaftStatus {
 }
 
 /// What a member sees.
-pub fn look(node: &MetadataNode, client: &Client) -> RaftStatus {
-    let status = node.status();
-    let kept = steward::kept(client).unwrap_or_else(|error| {
-        tracing::warn!(%error, "the rows do not say who is kept from voting");
-        BTreeSet::new()
-    });
-    let names = Names::read(&client.read_stale()).unwrap_or_else(|error| {
-        tracing::warn!(%error, "cannot read the addresses of the nodes");
-        Names::default()
+pub fn look(node: &MetadataNode) -> RaftStatus {
+    let (status, rows) = (node.status(), node.local_rows());
+    let read = || Ok::<_, RowError>((steward::kept(&rows)?, Names::read(&rows)?));
+    let (kept, names) = read().unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read the nodes from the metadata");
+        Default::default()
     });
     let member = |known: &MemberStatus| Member {
         member: known.member,
@@ -214,7 +220,7 @@ pub async fn change(
         Change::BelieveClock => drop(node.believe_clock()?),
         Change::Remove { member, lowers } => remove(node, client, outlook, member, lowers).await?,
     }
-    Ok(look(node, client))
+    Ok(look(node))
 }
 
 fn find(node: &MetadataNode, member: u64) -> Option<MemberStatus> {

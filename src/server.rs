@@ -68,8 +68,10 @@ pub async fn run(args: ServerArgs) -> anyhow::Result<()> {
         let beginning =
             Beginning { formed: found.formed, absent: Absent::GoneWithout, orders: std::mem::take(&mut orders) };
         let root_key = RootKeySources { demanded: demanded.clone(), saved: Credentials::saved_in(&config.state) };
+        let slow = alone::print_if_slow();
         let started =
             Assembly::alone(parts.clone(), rooms, beginning, root_key, RepairConfig::default(), gateway.clone()).await;
+        drop(slow);
         let assembly = started.map_err(|error| explain(error, &found))?;
         let warnings = warnings(&assembly, &found);
         let failed = match alone::serve(assembly, &mut place, &mut ending, "directories", &warnings).await? {

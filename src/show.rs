@@ -9,6 +9,7 @@ use cairn_core::WallTime;
 use comfy_table::{CellAlignment, Table, presets};
 
 use crate::status::engine::{Engine, Latency, Scrub};
+use crate::status::quorum::NoQuorumReport;
 use crate::status::{Drive, Node, Status};
 
 /// The status on one screen.
@@ -22,7 +23,10 @@ pub fn status(status: &Status) -> String {
     line(&mut text, "");
     let survives = match status.data.survives_drives {
         None if status.data.stripes_lost > 0 => "some of it is lost".to_owned(),
-        None => "unknown or none".to_owned(),
+        None if status.data.stripes_unreachable > 0 => "some of it cannot be read until its drives are back".to_owned(),
+        None if status.data.as_of_index.is_some() => "was written after the last redundancy check".to_owned(),
+        None => "is waiting for the redundancy check".to_owned(),
+        Some(u8::MAX) if status.stored.versions > 0 => "no object has data on the drives".to_owned(),
         Some(u8::MAX) => "nothing is stored yet".to_owned(),
         Some(drives) => {
             let data = &status.data;
@@ -33,10 +37,14 @@ pub fn status(status: &Status) -> String {
             format!("survives the loss of {}{nodes}{zones}", counted(drives, "more drive"))
         }
     };
-    line(
-        &mut text,
-        &format!("Data      {survives} ({}, STANDARD is {})", counted(status.data.stripes, "stripe"), status.standard),
-    );
+    // Without a result the count of zero would read as a loss.
+    let is_counted = status.data.survives_drives.is_some() || status.data.stripes > 0;
+    let stripes = if is_counted { counted(status.data.stripes, "stripe") + ", " } else { String::new() };
+    line(&mut text, &format!("Data      {survives} ({stripes}STANDARD is {})", status.standard));
+    let replicas = match status.metadata.voters {
+        0 | 1 => String::new(),
+        voters => format!("replicated to {voters} voters; one of them keeps "),
+    };
     if status.data.stripes_reshaped + status.data.stripes_to_reshape > 0 {
         line(
             &mut text,
@@ -50,7 +58,7 @@ pub fn status(status: &Status) -> String {
     line(
         &mut text,
         &format!(
-            "Metadata  survives the loss of {} ({} of the log on {}, {})",
+            "Metadata  survives the loss of {} ({replicas}{} of the log on {}, {})",
             counted(status.metadata.survives_drives, "more drive"),
             counted(status.metadata.copies, "copy"),
             counted(status.metadata.roster.len(), "drive"),
@@ -74,6 +82,9 @@ pub fn status(status: &Status) -> String {
                 metadata.survives_zones.map_or_else(String::new, |zones| format!(", or {}", counted(zones, "zone")))
             ),
         );
+        for node in status.nodes.iter().filter(|node| !node.is_alive()) {
+            line(&mut text, &format!("          {} is {}", node.name(), node.standing));
+        }
     }
     let stored = &status.stored;
     line(
@@ -105,11 +116,24 @@ pub fn status(status: &Status) -> String {
     for job in jobs::under_way(&repair.jobs) {
         line(&mut text, &format!("          {}", jobs::sentence(job)));
     }
+    for warning in status.damage_warnings() {
+        line(&mut text, &format!("Warning   {warning}"));
+    }
     for advice in &status.advice {
         line(&mut text, &format!("Advice    {advice}"));
     }
     line(&mut text, "");
     text.push_str(&drives(&status.drives));
+    text
+}
+
+/// The head of every report without a quorum.
+pub fn no_quorum(report: &NoQuorumReport) -> String {
+    let mut text = format!("NO QUORUM: {}\n", report.quorum.summary());
+    report.reasons.iter().for_each(|reason| line(&mut text, &format!("  - {reason}")));
+    line(&mut text, "What to do:");
+    report.remedies.iter().for_each(|remedy| line(&mut text, &format!("  - {remedy}")));
+    line(&mut text, &format!("{}\n", report.stale));
     text
 }
 
@@ -148,6 +172,8 @@ pub fn drives(drives: &[Drive]) -> String {
     let header = ["ID", "STATE", "CHUNKS", "DATA", "GARBAGE", "FREE", "PROBLEM"].map(str::to_owned);
     table.set_header([Some("DRIVE".to_owned()), node("NODE")].into_iter().flatten().chain(header));
     for drive in drives {
+        let damaged =
+            (drive.damaged_chunks > 0).then(|| format!("returned {}", counted(drive.damaged_chunks, "damaged chunk")));
         let row = [
             drive.id.clone(),
             drive.state.clone(),
@@ -155,7 +181,7 @@ pub fn drives(drives: &[Drive]) -> String {
             bytes(drive.bytes),
             bytes(drive.garbage_bytes),
             drive.available_bytes.map_or_else(|| "-".to_owned(), bytes),
-            drive.problem.clone().unwrap_or_default(),
+            drive.problem.clone().or(damaged).unwrap_or_default(),
         ];
         table.add_row(
             [Some(drive.path.clone()), node(drive.address.as_ref().unwrap_or(&drive.node))]

@@ -6,6 +6,8 @@
 pub mod engine;
 pub mod exposure;
 pub mod nodes;
+pub mod probe;
+pub mod quorum;
 
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
@@ -66,6 +68,26 @@ pub struct Status {
     pub drives: Vec<Drive>,
     /// What the repair daemon has done and is doing.
     pub repair: Repair,
+}
+
+impl Status {
+    /// Records how many damaged chunks a drive's node reports for it.
+    pub fn note_damaged(&mut self, drive: DriveId, count: u64) {
+        let id = drive.to_string();
+        if let Some(drive) = self.drives.iter_mut().find(|drive| drive.id == id) {
+            drive.damaged_chunks = count;
+        }
+    }
+
+    /// One warning for each drive in use that has returned damaged chunks.
+    pub fn damage_warnings(&self) -> impl Iterator<Item = String> {
+        self.drives.iter().filter(|drive| drive.damaged_chunks > 0 && drive.state != "lost").map(|drive| {
+            let (name, chunks) = (&drive.label, crate::show::counted(drive.damaged_chunks, "damaged chunk"));
+            format!(
+                "{name} returned {chunks}: check the disk and consider replacing it (`cairn drive add DIR`, then `cairn drive drain {name}`)"
+            )
+        })
+    }
 }
 
 /// How safe the data is, by the last census.
@@ -161,7 +183,7 @@ pub struct Stored {
 pub struct Node {
     /// Its id.
     pub id: String,
-    /// `alive`, `suspect` or `dead`, as the node sees it that answers.
+    /// `alive`, `not-ready`, `unreachable`, `suspect` or `dead`, as the node sees it that answers.
     pub standing: String,
     /// Where other nodes reach it, as far as is known.
     pub address: Option<String>,
@@ -182,6 +204,11 @@ pub struct Node {
 }
 
 impl Node {
+    /// Whether its standing is `alive`.
+    pub fn is_alive(&self) -> bool {
+        self.standing == "alive"
+    }
+
     /// Its name in messages: the address, or else the id.
     pub fn name(&self) -> &str {
         self.address.as_deref().unwrap_or(&self.id)
@@ -215,13 +242,16 @@ pub struct Drive {
     pub garbage_bytes: u64,
     /// What it has allocated for chunks.
     pub allocated_bytes: Option<u64>,
-    /// What its filesystem still has.
+    /// What its filesystem still has; none if the drive is missing or unmounted.
     pub available_bytes: Option<u64>,
     /// The device that its directory lies on, as the system numbers them; none where it cannot be asked.
     #[serde(default)]
     pub device: Option<u64>,
     /// Reads and writes that failed since the start.
     pub errors: u64,
+    /// Chunks that it returned damaged since its node started, whether repaired or not.
+    #[serde(default)]
+    pub damaged_chunks: u64,
     /// What it says of itself; none where it cannot be asked.
     #[serde(default)]
     pub engine: Option<Engine>,
@@ -323,6 +353,10 @@ pub fn gather(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Status, Ro
     if data.survives_drives.is_none() && reasons.is_empty() {
         reasons.push("the data has not been counted yet".to_owned());
     }
+    if data.survives_drives == Some(u8::MAX) && drives.iter().any(|drive| drive.chunks > 0) {
+        // The last check found no stripes, and some were written since.
+        data.survives_drives = None;
+    }
     Ok(Status {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         as_of_ms: sources.wall.as_millis(),
@@ -366,12 +400,14 @@ fn data(found: &Redundancy) -> Data {
 /// Every way in which the data may be less safe than it was promised to be.
 fn reasons(found: &Redundancy, drives: &[Drive], faults_waiting: usize) -> Vec<String> {
     let mut reasons = Vec::new();
+    if found.as_of_index.is_none() {
+        reasons.push("the redundancy check has not finished".to_owned());
+    }
     let mut say = |count: u64, what: &str| {
         if count > 0 {
             reasons.push(format!("{count} {what}"));
         }
     };
-    say(u64::from(found.as_of_index.is_none()), "first census is still under way");
     say(found.stripes_lost, "stripes have fewer chunks than they need to be read");
     say(found.stripes_unreachable, "stripes cannot be read, because drives do not answer");
     let unreadable = found.stripes_lost + found.stripes_unreachable;
@@ -426,6 +462,8 @@ fn drive(id: DriveId, row: DriveRow, ledger: DriveLedgerRow, sources: &Sources<'
         (_, Ok(health)) => health.writable.as_ref().err().map(|why| format!("takes no writes: {why}")),
     };
     let health = health.ok();
+    // A drive reports a size of zero when its filesystem cannot be queried.
+    let mounted = health.as_ref().filter(|health| health.total_bytes > 0);
     Drive {
         id: id.to_string(),
         label: names.drive(id),
@@ -438,9 +476,10 @@ fn drive(id: DriveId, row: DriveRow, ledger: DriveLedgerRow, sources: &Sources<'
         bytes: ledger.bytes,
         garbage_bytes: ledger.garbage_bytes,
         allocated_bytes: health.as_ref().map(|health| health.allocated_bytes),
-        available_bytes: health.as_ref().map(|health| health.available_bytes),
-        device: open.and_then(|open| std::fs::metadata(open.dir().path()).ok()).map(|found| found.dev()),
+        available_bytes: mounted.map(|health| health.available_bytes),
+        device: mounted.and(open).and_then(|open| std::fs::metadata(open.dir().path()).ok()).map(|found| found.dev()),
         errors: health.map_or(0, |health| health.errors),
+        damaged_chunks: open.map_or(0, |open| open.damaged_chunks()),
         engine: open.map(|open| engine::engine(open)),
     }
 }

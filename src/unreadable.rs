@@ -89,7 +89,7 @@ pub async fn ask(admin: &Admin, asked: &str) -> (StatusCode, Bytes) {
         let answer = match outlook.pool.call(leader.node, Class::Control, call, PATIENCE).await {
             Ok(answer) => answer,
             Err(error) => {
-                let error = format!("the node that counts does not answer: {error}");
+                let error = format!("the repair coordinator does not respond: {error}");
                 return admin::refusal(StatusCode::SERVICE_UNAVAILABLE, error);
             }
         };

@@ -101,7 +101,7 @@ pub enum Refusal {
         caller: u16,
     },
     /// Another node lives at this address now. Look the address up again.
-    #[error("it is node {0}")]
+    #[error("the caller expected a different node at this address, which now belongs to node {0}")]
     WrongNode(NodeId),
     /// Too many connections of this class come from the caller already. Try again later.
     #[error("it has too many connections from this node")]
@@ -136,7 +136,7 @@ pub enum GreetError {
     #[error("this node was greeted by itself")]
     Myself,
     /// The greeting took too long. Try again.
-    #[error("the greeting took too long")]
+    #[error("the connection timed out")]
     Late,
     /// The stream broke. Try again.
     #[error("the connection broke: {0}")]

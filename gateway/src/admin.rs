@@ -3,6 +3,7 @@
 //! No bucket's name begins with a dot, and a host that names a bucket never leads here, so nothing of S3 is shadowed. What
 //! is answered there is not decided here: whoever wires the process gives an [`AdminApi`].
 
+pub mod diagnostics;
 pub mod users;
 
 use std::sync::Arc;
@@ -30,6 +31,12 @@ pub const ADMIN_BODY_BYTES_MAX: u64 = 1024 * 1024;
 pub trait AdminApi: Send + Sync + 'static {
     /// Answers one request with a status and a JSON document. `path` is what follows [`ADMIN_PREFIX`].
     async fn call(&self, method: &Method, path: &str, query: &str, body: Bytes) -> (StatusCode, Bytes);
+
+    /// A JSON report from local state if this node has no quorum, and `None` if it has one. The caller's root key was checked
+    /// only against rows that may be stale: see [`diagnostics`].
+    async fn report_without_quorum(&self) -> Option<Bytes> {
+        None
+    }
 }
 
 /// Brings requests to the administration.

@@ -16,6 +16,7 @@ use s3s::service::S3ServiceBuilder;
 use tokio::net::TcpListener;
 
 use crate::access::Access;
+use crate::admin::diagnostics::Diagnostics;
 use crate::admin::{AdminApi, AdminRoute, Users};
 use crate::auth::{AccessKeys, Authenticator};
 use crate::authority;
@@ -199,11 +200,13 @@ impl Gateway {
             sealer: SecretSealer::new(&secret),
             entropy: Arc::clone(&entropy),
         };
+        let diagnostics = Diagnostics { api: Arc::clone(&admin), sealer: users.sealer.clone() };
         let admin = AdminRoute::new(admin, users, Arc::clone(&keys), hosts.clone());
         signed.set_route(Routes { admin, verified: verified.clone() });
         let service = Service {
             s3: signed.build(),
             verified,
+            diagnostics,
             shortcut: Shortcut { access, core: front.0 },
             keys,
             version_2: config.signature_v2,

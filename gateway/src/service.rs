@@ -20,6 +20,7 @@ use s3s::service::S3Service;
 use s3s::{Body, HttpResponse, S3Error, S3Result, s3_error};
 
 use crate::access::Caller;
+use crate::admin::diagnostics::{self, Diagnostics};
 use crate::answer::{self, Asked, Remembered};
 use crate::auth::{AccessKeys, Authenticator};
 use crate::body::{BodyWatch, WatchedBody};
@@ -52,6 +53,8 @@ pub struct Service {
     pub s3: S3Service,
     /// What dispatches requests whose caller is known.
     pub verified: S3Service,
+    /// Serves diagnostics when there is no quorum.
+    pub diagnostics: Diagnostics,
     /// What answers those of them that only read or write an object.
     pub shortcut: Shortcut,
     /// The keys of signatures that are verified here.
@@ -223,6 +226,11 @@ impl Service {
 
     async fn s3(&self, request: Request<Body>, watch: &BodyWatch) -> HttpResponse {
         let (mut head, body) = request.into_parts();
+        if diagnostics::is_match(&head)
+            && let Some(response) = Box::pin(diagnostics::serve(self, &head, watch)).await
+        {
+            return response;
+        }
         let answered = match self.judge(&mut head, watch).await {
             Ok(Signed::Recognised(access_key)) => match Plain::of(&head, &self.hosts) {
                 Some(plain) => Box::pin(self.shortcut.answer(plain, (&mut head, body), access_key, watch)).await,

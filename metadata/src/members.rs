@@ -104,6 +104,6 @@ async fn change(node: &Node, change: MemberChange) -> Result<(), ChangeError> {
         }
     };
     let deadline = node.config.deadline;
-    let late = || ChangeError::Unavailable(format!("nothing within {deadline:?}"));
+    let late = || ChangeError::Unavailable(format!("no quorum confirmed it within {deadline:?}; run `cairn status`"));
     tokio::time::timeout(deadline, attempt).await.unwrap_or_else(|_| Err(late()))
 }

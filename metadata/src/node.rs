@@ -321,6 +321,12 @@ impl MetadataNode {
         self.inner.run_places.change(|now| std::mem::replace(now, places.clone()) != places);
     }
 
+    /// The rows that this node has applied, however old they are. Needs neither a session nor a quorum, and does not hold back
+    /// garbage collection: for diagnostics only.
+    pub fn local_rows(&self) -> impl cairn_machine::RowSource + use<> {
+        RowsAt(self.inner.rows.view())
+    }
+
     /// How it is doing.
     pub fn status(&self) -> MetadataStatus {
         let inner = &self.inner;

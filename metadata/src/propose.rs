@@ -178,7 +178,10 @@ impl Proposer {
         let attempt = self.attempt(session, operations, &mut handed_in);
         match tokio::time::timeout(self.way.deadline, attempt).await {
             Ok(result) => result,
-            Err(_) if handed_in => Err(ProposeError::Unavailable(format!("no answer within {:?}", self.way.deadline))),
+            Err(_) if handed_in => Err(ProposeError::Unavailable(format!(
+                "no quorum confirmed it within {:?}; run `cairn status`",
+                self.way.deadline
+            ))),
             Err(_) => Err(ProposeError::Overloaded),
         }
     }

@@ -8,7 +8,7 @@ use crate::calendar::civil;
 use crate::credentials::Credentials;
 
 const EMPTY_BODY: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
-const REGION: &str = "us-east-1";
+pub(super) const REGION: &str = "us-east-1";
 
 /// What of a request is signed.
 #[derive(Debug, Clone, Copy)]

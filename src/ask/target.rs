@@ -39,7 +39,7 @@ pub struct RunningNode {
 pub enum TargetError {
     /// The directory does not say where its server is.
     #[error(
-        "no server runs that keeps its files in {0}: start one (`cairn dev`, `cairn server`, `cairn node`), or name another --dir or an --endpoint"
+        "no server runs that keeps its files in {0}, or it is still starting: start one (`cairn dev`, `cairn server`, `cairn node`), or name another --dir or an --endpoint"
     )]
     NotRunning(String),
     /// A file of the directory cannot be used.
@@ -59,8 +59,21 @@ pub enum TargetError {
 }
 
 impl Target {
-    /// Finds out what the flags mean: one address, or every process of a directory, of which any may answer.
+    /// The targets that the flags name and, for a directory, the other nodes of its cluster after them.
     pub fn find(args: &AdminArgs) -> Result<Vec<Self>, TargetError> {
+        let mut targets = Self::local(args)?;
+        if let (Some(local), None) = (targets.first().cloned(), &args.endpoint) {
+            for endpoint in super::peers::read(&args.dir.clone().unwrap_or_else(usual_directory)) {
+                if targets.iter().all(|target| target.endpoint != endpoint) {
+                    targets.push(Self { endpoint, ..local.clone() });
+                }
+            }
+        }
+        Ok(targets)
+    }
+
+    /// Finds out what the flags mean: one address, or every process of a directory, of which any may answer.
+    pub fn local(args: &AdminArgs) -> Result<Vec<Self>, TargetError> {
         if let Some(endpoint) = &args.endpoint {
             let credentials = from_environment()?.ok_or(TargetError::NoKey)?;
             let trust = args.ca.clone().map_or(Trust::System, Trust::Authorities);

@@ -17,7 +17,7 @@ use anyhow::Context;
 use cairn_cluster::{Detection, Network, Profile};
 use cairn_core::ClusterId;
 use cairn_core::follow;
-use cairn_gateway::GatewayConfig;
+use cairn_gateway::{GatewayConfig, SecretSealer};
 use cairn_machine::rows::session::SessionKind;
 use cairn_metadata::{Client, NodeFailure, ProposeError, SessionPolicy, Standing, StartError};
 use cairn_oplog::{OpLogError, Orders, Refusal};
@@ -35,6 +35,7 @@ use crate::assembly::root_key::RootKeySources;
 use crate::assembly::{Assembly, Ground, Intake, Parts, root_key, topology};
 use crate::credentials::Credentials;
 use crate::node::cluster_secret::ClusterSecret;
+use crate::node::startup::{Opened, Phase, Startup};
 use crate::ties::doorkeeper::Doorkeeper;
 use crate::ties::enlistment::{self, EnlistError, Question};
 use crate::ties::remote_drives::RemoteDrives;
@@ -102,6 +103,8 @@ pub struct MemberOptions {
     pub function: u8,
     /// How nodes hear of each other.
     pub hearing: Hearing,
+    /// Receives the phase of the start.
+    pub startup: Arc<Startup>,
     /// The way to them.
     pub network: Arc<dyn Network>,
     /// The root key that the person demands, if any.
@@ -131,11 +134,11 @@ impl Assembly {
         let rooms = again::patiently(open).await?;
         let mut part = Part::begin(&rooms)?;
         // What the data survives is not a matter of one node; a node without any drive would be none.
-        let own = OwnDrives::open(&parts, &rooms, &[], rooms.dirs().len() + rooms.failing().len() - 1)?;
+        let own = Arc::new(OwnDrives::open(&parts, &rooms, &[], rooms.dirs().len() + rooms.failing().len() - 1)?);
         // A call from outside is never passed on: only this node's own drives are behind the listener.
         let (drives, served) = (own.stores(), own.stores());
         let mut ties = tie(&parts, &options, &rooms, &part, served).await?;
-        let core = follow(&parts, &options, &rooms, &mut part, &mut ties).await?;
+        let core = follow(&parts, &options, &rooms, &mut part, &mut ties, (&own, &drives)).await?;
         let sources = RootKeySources { demanded: options.demanded.clone(), saved: options.first_key.clone() };
         let credentials = root_key::settle(&parts, &core, &rooms, sources, options.zone.clone()).await?;
         part.arrived(&rooms)?;
@@ -146,18 +149,11 @@ impl Assembly {
         topology::record_location(&client, &rooms, Some(ties.profile().address)).await;
         ties.enlisting.serve(client.clone());
         keep_ties(&ties, &core, &client, &drives, options.roles.metadata).await?;
-        let outlook = Outlook {
-            me: me(&core, options.roles.metadata),
-            profile: ties.profile(),
-            members: ties.members(),
-            pool: ties.pool.clone(),
-            doorkeeper: options.doorkeeper.clone(),
-            answered: ties.meter(),
-        };
+        let outlook = outlook(&options, &ties, &core);
         let log_drives = super::log_drives(&parts, &rooms, &core, &client, Some(PARITY));
         let ground = Ground {
             core,
-            own: Arc::new(own),
+            own,
             log_drives,
             drives,
             ties: Some(ties),
@@ -246,8 +242,12 @@ async fn follow(
     rooms: &Rooms,
     part: &mut Part,
     ties: &mut Ties,
+    (own, drives): (&Arc<OwnDrives>, &Arc<cairn_core::Drives>),
 ) -> anyhow::Result<Core> {
     let question = question(options, rooms);
+    if part.membership().is_none() && !options.form {
+        options.startup.enter(Phase::Admission);
+    }
     let mut membership = settle_part(part, rooms, ties, &question, options.form).await?;
     loop {
         ties.announce_member(membership.member)?;
@@ -275,6 +275,7 @@ async fn follow(
                     why,
                     "this node cannot go on with its log or rows: it asks the others for another id"
                 );
+                options.startup.enter(Phase::Admission);
                 // Where nobody can give one the next start looks at the drives again: they may be back.
                 let told = tokio::time::timeout(OTHER_ID_MAX, ask_until_told(ties, &question)).await;
                 let member = told.map_err(|_| error)??;
@@ -284,6 +285,14 @@ async fn follow(
             Err(error) => return Err(error),
         };
         ties.raft.serve(core.node.clone());
+        options.startup.enter(Phase::Quorum(Arc::new(Opened {
+            node: core.node.clone(),
+            outlook: outlook(options, ties, &core),
+            drives: drives.clone(),
+            own: own.clone(),
+            sealer: SecretSealer::new(rooms.secret().expose()),
+            clock: parts.clock.clone(),
+        })));
         let given_up = given_up(ties, &question, membership);
         tokio::select! {
             biased;
@@ -296,6 +305,7 @@ async fn follow(
             member = given_up => {
                 let member = member?;
                 tracing::warn!(old = membership.member, new = member, "this node was given up meanwhile: it joins under another id");
+                options.startup.enter(Phase::Opening);
                 ties.raft.close();
                 core.stop().await?;
                 membership = part.join(rooms, member)?;
@@ -421,6 +431,18 @@ async fn keep_ties(
     let me = me(core, may_vote);
     ties.tasks.spawn(steward::look_after(core.node.clone(), client.clone(), me, ties.members(), ties.stop.clone()));
     Ok(())
+}
+
+/// The other nodes as this one sees them.
+fn outlook(options: &MemberOptions, ties: &Ties, core: &Core) -> Outlook {
+    Outlook {
+        me: me(core, options.roles.metadata),
+        profile: ties.profile(),
+        members: ties.members(),
+        pool: ties.pool.clone(),
+        doorkeeper: options.doorkeeper.clone(),
+        answered: ties.meter(),
+    }
 }
 
 /// This node among the others.

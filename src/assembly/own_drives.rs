@@ -132,6 +132,12 @@ impl OwnDrives {
         self.failed.iter().map(|drive| (drive.drive(), drive.path().to_owned())).collect()
     }
 
+    /// The open drives that have returned damaged chunks, and how many.
+    pub fn damaged(&self) -> std::collections::BTreeMap<DriveId, u64> {
+        let counts = self.opened().into_iter().map(|drive| (drive.drive(), drive.damaged_chunks()));
+        counts.filter(|(_, damaged)| *damaged > 0).collect()
+    }
+
     /// What a person should know of them.
     pub fn notices(&self) -> &[String] {
         &self.notices

@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairn_core::clock::SystemClock;
 
 use super::{AUDIT_PATH, Begun, Drive, Report};
-use crate::ask::{self, AskError, Question, Target};
+use crate::ask::{self, Question, Target};
 use crate::audit;
 use crate::cli::AuditArgs;
 use crate::progress::Progress;
@@ -20,17 +20,7 @@ pub async fn run(args: &AuditArgs) -> anyhow::Result<Report> {
     let targets = Target::find(&args.server)?;
     let clock = SystemClock::start();
     let query = if args.physical { "physical=1" } else { "" };
-    let mut begun = None;
-    for (number, target) in targets.iter().enumerate() {
-        match ask::ask(target, Question::change(AUDIT_PATH, query), &*clock).await {
-            Err(AskError::Silent { .. } | AskError::Refused { status: 500.., .. }) if number + 1 < targets.len() => {}
-            answer => {
-                begun = Some((target, answer?));
-                break;
-            }
-        }
-    }
-    let Some((target, answer)) = begun else { anyhow::bail!("no node answers") };
+    let (target, answer) = ask::first_of(&targets, Question::change(AUDIT_PATH, query), &*clock).await?;
     let mut told: Begun = serde_json::from_slice(&answer)?;
     let mut progress = Progress::shown();
     loop {

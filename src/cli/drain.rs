@@ -7,7 +7,7 @@ use super::AdminArgs;
 /// What is drained, and how.
 #[derive(Debug, Args)]
 pub struct DrainArgs {
-    /// Its id, or what it is called in `cairn drive ls` or `cairn node ls`.
+    /// A drive by its path (in a cluster ADDRESS:PATH) or id; a node by its address or id.
     #[arg(value_name = "NAME")]
     pub name: String,
     /// Use it again: what has not left it stays.

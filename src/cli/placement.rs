@@ -55,7 +55,7 @@ pub enum ScrubCommand {
     /// A pass that was under way begins anew. The ones behind it go by their schedule: everything once in two weeks.
     #[command(after_help = "Examples:\n  cairn scrub start\n  cairn scrub start disk-3 --bytes-per-second 200MiB")]
     Start {
-        /// A drive's id, or what it is called in `cairn drive ls` [default: all drives].
+        /// A drive's path (in a cluster ADDRESS:PATH) or id [default: all drives].
         #[arg(value_name = "DRIVE")]
         drive: Option<String>,
         /// How much each drive reads in a second.

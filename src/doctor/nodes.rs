@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 
 use crate::admin::Outlook;
 use crate::status::Node;
+use crate::status::probe::ProbeError;
 use crate::ties::introduction;
 use crate::tls::expiry::Ends;
 
@@ -109,7 +110,7 @@ async fn one(outlook: Option<&Outlook>, own: Ends, node: &Node, clock: &Arc<dyn 
             Err(error) => {
                 (found.version, found.ahead_ms, found.tls) = (None, None, None);
                 found.certificates = Ends::default();
-                found.problem = Some(error.to_string());
+                found.problem = Some(ProbeError::from(error).to_string());
             }
         }
     }
@@ -133,10 +134,7 @@ pub fn judge(nodes: &[Examined]) -> (Vec<String>, Vec<String>) {
     for node in nodes {
         let name = node.name();
         if let Some(problem) = &node.problem {
-            let at = node.address.as_deref().unwrap_or("its address");
-            wrong.push(format!(
-                "node {name} does not answer the others ({problem}): see whether it runs, and whether a firewall lets them reach {at}"
-            ));
+            wrong.push(format!("node {name} is unreachable from the other nodes: {problem}"));
         }
         if let Some(problem) = &node.s3_problem {
             wrong.push(format!(

@@ -31,6 +31,8 @@ pub fn register(registry: &mut Registry, engines: &[(DriveId, Engine)]) {
     );
     let damaged = "Chunks that the last start found damaged";
     numbers(registry, "engine_damaged_at_start", damaged, each(|engine| engine.damaged_at_start));
+    let damaged = "Chunks found damaged since the start, repaired or not";
+    numbers(registry, "engine_damaged_chunks", damaged, each(|engine| engine.damaged_chunks));
     let lacks = "Things that the filesystem should have and lacks";
     numbers(registry, "engine_filesystem_lacks", lacks, each(|engine| engine.filesystem_lacks.len() as u64));
     latencies(registry, engines);

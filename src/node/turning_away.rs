@@ -1,19 +1,33 @@
 //! What S3 clients are told by a node that does not follow the log yet: come back later. Its address is taken from the first
 //! moment on, and a connection that nobody answers would look like a node that hangs.
+//!
+//! Once its log is open, the node also serves the diagnostics that need no quorum: it may be waiting for one for a long time.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderValue, Response, StatusCode, header};
-use http_body_util::Full;
-use hyper::server::conn::http1;
+use cairn_gateway::admin::diagnostics::{self, LocalCaller};
+use cairn_gateway::signature_v4::usual::Circumstances;
+use cairn_gateway::tls::Tls;
+use cairn_machine::Row as _;
+use cairn_machine::rows::cluster::ClusterRow;
+use cairn_metadata::MetadataNode;
+use http::{HeaderValue, Request, Response, StatusCode, header, request};
+use http_body_util::{Either, Full};
+use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::net::TcpListener;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+
+use crate::admin::report_body;
+use crate::node::startup::{Opened, Phase, Startup};
+use crate::status::Node;
+use crate::status::quorum::LocalState;
 
 /// Connections at a time; more wait to be accepted.
 const CONNECTIONS_MAX: usize = 64;
@@ -24,11 +38,11 @@ const HEAD_PATIENCE: Duration = Duration::from_secs(5);
 /// How long after a refused accept the next one is tried.
 const ACCEPT_REST: Duration = Duration::from_millis(50);
 
-const ANSWER: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>ServiceUnavailable</Code><Message>This node is \
-starting and does not follow the log of its cluster yet. Please try again, or ask another node.</Message></Error>";
+/// How long a connection may last, including a TLS handshake and a probe of the other nodes.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Answers everybody so, for as long as it is asked to.
-pub async fn turn_away(listener: &TcpListener) -> Infallible {
+pub async fn turn_away(listener: &TcpListener, tls: Option<Arc<Tls>>, startup: Arc<Startup>) -> Infallible {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
     loop {
@@ -42,22 +56,77 @@ pub async fn turn_away(listener: &TcpListener) -> Infallible {
             }
         };
         while connections.try_join_next().is_some() {}
+        let serving = serve(stream, tls.clone(), startup.clone());
         connections.spawn(async move {
             let _place = place;
-            let answering = http1::Builder::new()
-                .timer(TokioTimer::new())
-                .header_read_timeout(HEAD_PATIENCE)
-                .keep_alive(false)
-                .serve_connection(TokioIo::new(stream), service_fn(|_| async { Ok::<_, Infallible>(answer()) }));
-            if let Err(error) = answering.await {
+            if let Err(error) =
+                tokio::time::timeout(CONNECTION_TIMEOUT, serving).await.unwrap_or_else(|late| Err(late.into()))
+            {
                 tracing::debug!(%error, "a client did not wait to be turned away");
             }
         });
     }
 }
 
-fn answer() -> Response<Full<Bytes>> {
-    let mut answer = Response::new(Full::new(Bytes::from_static(ANSWER.as_bytes())));
+async fn serve(
+    stream: TcpStream,
+    tls: Option<Arc<Tls>>,
+    startup: Arc<Startup>,
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    let service = service_fn(move |request: Request<Incoming>| {
+        let (phase, (mut head, body)) = (startup.phase(), request.into_parts());
+        cairn_gateway::host::name(&mut head);
+        let bodiless = body.is_end_stream();
+        async move {
+            let diagnosis = match &phase {
+                Phase::Quorum(opened) if diagnostics::is_match(&head) => diagnose(opened, &head, bodiless).await,
+                _ => None,
+            };
+            let response = diagnosis.map(|response| response.map(Either::Left));
+            Ok::<_, Infallible>(response.unwrap_or_else(|| starting(&phase).map(Either::Right)))
+        }
+    });
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_PATIENCE).keep_alive(false);
+    builder.http2().max_concurrent_streams(1);
+    match tls {
+        None => builder.serve_connection(TokioIo::new(stream), service).into_owned().await,
+        Some(tls) => {
+            let stream = tls.accept(stream).await?;
+            builder.serve_connection(TokioIo::new(stream), service).into_owned().await
+        }
+    }
+}
+
+/// The response to a diagnostic request; none if the cluster probably has a leader, because then other nodes know more.
+async fn diagnose(opened: &Opened, head: &request::Parts, bodiless: bool) -> Option<diagnostics::Response> {
+    let Opened { node, outlook, drives, own, sealer, clock } = opened;
+    let around = Circumstances { bodiless, region: None, now: clock.wall() };
+    let caller = diagnostics::authenticate(head, around, &node.local_rows(), sealer);
+    match caller {
+        LocalCaller::Root => {}
+        _ if !is_formed(node) => return None,
+        LocalCaller::Unverified if head.headers.contains_key(header::AUTHORIZATION) => return None,
+        LocalCaller::Rejected | LocalCaller::Unverified => return Some(diagnostics::denied()),
+    }
+    let has_leader = |nodes: &[Node]| node.status().leader.is_some() || nodes.iter().any(Node::is_alive);
+    match (LocalState { node, outlook, drives, own, clock: &**clock, ready: false }).report().await {
+        Ok(report) if !report.quorum.is_lost() && has_leader(&report.nodes) => None,
+        report => Some(diagnostics::reported(report_body(report))),
+    }
+}
+
+/// Whether the local rows contain the cluster, and with it a root key. Those of a node that is joining do not yet.
+fn is_formed(node: &MetadataNode) -> bool {
+    matches!(ClusterRow::get(&node.local_rows(), &()), Ok(Some(_)))
+}
+
+fn starting(phase: &Phase) -> Response<Full<Bytes>> {
+    let document = format!(
+        "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>ServiceUnavailable</Code><Message>{}</Message></Error>",
+        phase.message()
+    );
+    let mut answer = Response::new(Full::new(Bytes::from(document)));
     *answer.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
     let headers = answer.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
@@ -68,7 +137,6 @@ fn answer() -> Response<Full<Bytes>> {
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpStream;
 
     use super::*;
 
@@ -84,7 +152,7 @@ mod tests {
             text
         };
         tokio::select! {
-            never = turn_away(&listener) => match never {},
+            never = turn_away(&listener, None, Arc::default()) => match never {},
             text = client => {
                 assert!(text.starts_with("HTTP/1.1 503") && text.contains("<Code>ServiceUnavailable</Code>"), "{text}");
                 assert!(text.to_lowercase().contains("connection: close"), "{text}");

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use cairn_core::clock::SystemClock;
 
 use super::{Change, RAFT_PATH, RaftStatus};
-use crate::ask::{self, AskError, Question, Target};
+use crate::ask::{self, AskError, Failover, Question, Target};
 use crate::cli::AdminArgs;
 
 /// Locks that end so much later than the calendar says are worth a line.
@@ -38,8 +38,12 @@ pub async fn change(
 /// The server that leads, or else one that answers.
 async fn leader(targets: &[Target]) -> anyhow::Result<(&Target, RaftStatus)> {
     let clock = SystemClock::start();
-    let (mut follower, mut last) = (None, None);
-    for target in targets {
+    let (mut failover, mut follower, mut last) = (Failover::new(targets), None, None);
+    let exhausted = loop {
+        let target = match failover.next().await {
+            Ok(target) => target,
+            Err(error) => break error,
+        };
         match ask::ask(target, Question::get(RAFT_PATH, ""), &*clock).await {
             Ok(answer) => {
                 let status: RaftStatus = serde_json::from_slice(&answer)?;
@@ -51,12 +55,8 @@ async fn leader(targets: &[Target]) -> anyhow::Result<(&Target, RaftStatus)> {
             Err(error @ (AskError::Silent { .. } | AskError::Refused { status: 500.., .. })) => last = Some(error),
             Err(error) => return Err(error.into()),
         }
-    }
-    match (follower, last) {
-        (Some(found), _) => Ok(found),
-        (None, Some(error)) => Err(error.into()),
-        (None, None) => anyhow::bail!("no node serves"),
-    }
+    };
+    follower.ok_or_else(|| last.unwrap_or(exhausted).into())
 }
 
 /// The members for a person.

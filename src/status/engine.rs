@@ -33,6 +33,9 @@ pub struct Engine {
     pub filesystem_lacks: Vec<String>,
     /// Chunks that the last start found damaged. Readers and the scrub find them again, until they are rebuilt.
     pub damaged_at_start: u64,
+    /// Chunks found damaged since the start, whether repaired or not.
+    #[serde(default)]
+    pub damaged_chunks: u64,
 }
 
 /// What is on its way to or from a drive.
@@ -107,6 +110,7 @@ pub fn engine(drive: &Drive) -> Engine {
         latencies: happened.map(|(name, quantiles)| (name.to_owned(), latency(quantiles))).collect(),
         scrub: scrub.map(progress),
         filesystem_lacks: lacks.into_iter().map(str::to_owned).collect(),
+        damaged_chunks: drive.damaged_chunks(),
         damaged_at_start: report.recovery.damaged + report.recovery.unreadable,
     }
 }

@@ -1,6 +1,7 @@
 //! The nodes, and what their log survives.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use cairn_cluster::{Members, Profile, Standing};
 use cairn_core::NodeId;
@@ -45,7 +46,11 @@ pub fn look(
         }
     }
     nodes.sort_by(|a, b| {
-        let place = |node: &Node| node.s3.as_ref().map(|s3| (s3.len(), s3.clone()));
+        // By machine first: the S3 address of a node that is down may be unknown.
+        let place = |node: &Node| {
+            let address = node.address.as_ref().and_then(|address| address.parse::<SocketAddr>().ok());
+            (address.map(|address| address.ip()), node.s3.as_ref().map(|s3| (s3.len(), s3.clone())), address)
+        };
         (place(a), &a.id).cmp(&(place(b), &b.id))
     });
     let metadata = metadata(log, members, outlook, &heard, wanted, leader);
@@ -53,7 +58,7 @@ pub fn look(
 }
 
 /// How many zones may go, those with the most voters first, while a majority is left. None where there is only one zone.
-fn zones_survived(nodes: &[Node]) -> Option<u8> {
+pub(super) fn zones_survived(nodes: &[Node]) -> Option<u8> {
     let mut voters: BTreeMap<&str, usize> = BTreeMap::new();
     for node in nodes {
         let counts = node.votes && node.standing == Standing::Alive.to_string();

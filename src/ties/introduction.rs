@@ -1,7 +1,7 @@
 //! Who is there: asked by whoever has the secret and is no member yet, or looks whether all nodes agree. What a node answers here it knows
 //! by itself, so it answers before it has a log, too.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -12,6 +12,7 @@ use cairn_cluster::{Call, CallError, Class, Members, Pool, Privacy, ServiceId, S
 use cairn_core::{Clock, DriveId, Drives, NodeId, follow};
 use minicbor::{Decode, Encode};
 
+use crate::assembly::own_drives::OwnDrives;
 use crate::ties::control::INTRODUCE;
 use crate::tls::expiry::{Certificates, Ends};
 
@@ -48,6 +49,10 @@ pub struct Introduction {
     /// The drives that it would write to now. Nothing from an earlier release.
     #[n(6)]
     pub writes_to: Option<BTreeSet<DriveId>>,
+    /// Its drives that have returned damaged chunks, and how many.
+    #[n(7)]
+    #[cbor(default)]
+    pub damaged: BTreeMap<DriveId, u64>,
 }
 
 /// A node that is known.
@@ -71,7 +76,7 @@ pub struct Introducing {
     known: OnceLock<(Known, follow::Receiver<Arc<Members>>)>,
     ready: AtomicBool,
     privacy: Privacy,
-    own: OnceLock<(Certificates, Arc<Drives>)>,
+    own: OnceLock<(Certificates, Arc<Drives>, Arc<OwnDrives>)>,
 }
 
 impl Introducing {
@@ -88,8 +93,8 @@ impl Introducing {
     }
 
     /// From now on it says when these end, and which of these drives take data from it.
-    pub fn show(&self, certificates: Certificates, drives: Arc<Drives>) {
-        assert!(self.own.set((certificates, drives)).is_ok(), "one process shows one face");
+    pub fn show(&self, certificates: Certificates, drives: Arc<Drives>, own: Arc<OwnDrives>) {
+        assert!(self.own.set((certificates, drives, own)).is_ok(), "one process shows one face");
     }
 
     /// From now on it does its part, until it says otherwise.
@@ -111,8 +116,9 @@ impl Introducing {
             nodes: std::iter::once(me.clone()).chain(others).take(NODES_MAX).collect(),
             ready: self.ready.load(Ordering::Acquire),
             privacy: self.privacy,
-            certificates: self.own.get().map(|(certificates, _)| certificates.ends()).unwrap_or_default(),
-            writes_to: self.own.get().map(|(_, drives)| drives.writable()),
+            certificates: self.own.get().map(|(certificates, ..)| certificates.ends()).unwrap_or_default(),
+            writes_to: self.own.get().map(|(_, drives, _)| drives.writable()),
+            damaged: self.own.get().map(|(.., own)| own.damaged()).unwrap_or_default(),
         };
         Ok(Reply::head(minicbor::to_vec(&introduction).expect("encoding into memory does not fail")))
     }
@@ -120,9 +126,13 @@ impl Introducing {
 
 /// Asks whoever is at an address, or a node.
 pub async fn ask(pool: &Pool, whom: impl Into<Whom>) -> Result<Introduction, CallError> {
-    let Whom(target) = whom.into();
+    ask_within(pool, whom.into(), PATIENCE).await
+}
+
+/// The same with a given timeout.
+pub async fn ask_within(pool: &Pool, Whom(target): Whom, timeout: Duration) -> Result<Introduction, CallError> {
     let call = Call::new(ServiceId::CONTROL, INTRODUCE, bytes::Bytes::new());
-    match pool.call(target, Class::Control, call, PATIENCE).await {
+    match pool.call(target, Class::Control, call, timeout).await {
         Ok(answer) => minicbor::decode(&answer.head).map_err(|_| CallError::Declined(target, Declined::NotUnderstood)),
         // An earlier release has let us in, and cannot say more.
         Err(CallError::Declined(_, Declined::NoMethod)) => Ok(Introduction {
@@ -133,6 +143,7 @@ pub async fn ask(pool: &Pool, whom: impl Into<Whom>) -> Result<Introduction, Cal
             privacy: Privacy::Open,
             certificates: Ends::default(),
             writes_to: None,
+            damaged: BTreeMap::new(),
         }),
         Err(error) => Err(error),
     }

@@ -85,7 +85,9 @@ impl RemoteDrives {
                     remote.trust();
                     asked.push(remote.refresh());
                 }
-                standing => remote.distrust(Arc::from(format!("node {} is {standing}", remote.node()))),
+                Standing::Suspect | Standing::Dead => {
+                    remote.distrust(Arc::from(format!("node {} is unreachable", remote.node())));
+                }
             }
         }
         // What went wrong stands in each drive's health.

@@ -172,8 +172,8 @@ pub fn wanted_without(
 }
 
 /// The nodes that an operator keeps from voting, by the rows that are here.
-pub fn kept(client: &Client) -> Result<BTreeSet<NodeId>, RowError> {
-    Ok(kept_from_voting(&registered(&client.read_stale())?))
+pub fn kept(rows: &impl cairn_machine::RowSource) -> Result<BTreeSet<NodeId>, RowError> {
+    Ok(kept_from_voting(&registered(rows)?))
 }
 
 /// The nodes that an operator keeps from voting.

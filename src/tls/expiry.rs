@@ -2,26 +2,21 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
-use std::time::Duration;
 
-use cairn_cluster::{Pool, Standing};
-use cairn_core::{NodeId, WallTime};
+use cairn_cluster::Pool;
+use cairn_core::WallTime;
 use cairn_gateway::tls::Tls;
-use futures::future::join_all;
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use crate::admin::Outlook;
 use crate::status::Node;
-use crate::ties::introduction;
+use crate::status::probe::Probes;
 
 /// A certificate that ends sooner is worth a line. Who has it renewed by a program has a new one by then.
 const DAYS_WARNED: u64 = 14;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-
-/// How long a node may take to say when its certificates end, where somebody waits for more than that.
-const PATIENCE: Duration = Duration::from_secs(1);
 
 /// What a process shows of itself.
 #[derive(Debug, Clone, Default)]
@@ -83,16 +78,13 @@ pub fn judge<Name: Display>(
     (wrong, advice)
 }
 
-/// What all nodes that answer at once say of theirs, as advice.
-pub async fn advise(outlook: Option<&Outlook>, own: Ends, nodes: &[Node], now: WallTime) -> Vec<String> {
-    let alive = nodes.iter().filter(|node| node.standing == Standing::Alive.to_string());
-    let asked =
-        alive.filter_map(|node| Some((node.id.parse::<NodeId>().ok()?, node.name()))).map(|(node, name)| async move {
-            let Some(outlook) = outlook.filter(|outlook| outlook.me.node != node) else { return (name, own) };
-            let introduced = tokio::time::timeout(PATIENCE, introduction::ask(&outlook.pool, node)).await;
-            (name, introduced.ok().and_then(Result::ok).map(|introduced| introduced.certificates).unwrap_or_default())
-        });
-    let (mut said, soon) = judge(join_all(asked).await, now);
+/// Advice about the certificates of this node and of those that responded to a probe.
+pub fn advise(outlook: Option<&Outlook>, own: Ends, nodes: &[Node], probes: &Probes, now: WallTime) -> Vec<String> {
+    let ends = nodes.iter().filter_map(|node| {
+        let is_this = outlook.is_none_or(|outlook| outlook.me.node.to_string() == node.id);
+        Some((node.name(), if is_this { own } else { probes.get(node)?.as_ref().ok()?.certificates }))
+    });
+    let (mut said, soon) = judge(ends, now);
     said.extend(soon);
     said
 }

@@ -6,6 +6,9 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use cairn_core::{ChunkName, DriveId};
 
+/// The number of damaged chunks whose names are kept so that each is counted once.
+const DAMAGED_NAMES_MAX: usize = 4096;
+
 /// A drive's faults since it was opened.
 #[derive(Debug)]
 pub(crate) struct Condition {
@@ -26,6 +29,10 @@ struct Faults {
     chunks: BTreeSet<ChunkName>,
     /// Failures that are no chunk's.
     others: u64,
+    /// Chunks that were read back and found damaged.
+    damaged: BTreeSet<ChunkName>,
+    /// How many were found in all.
+    damaged_count: u64,
 }
 
 impl Condition {
@@ -65,6 +72,22 @@ impl Condition {
             Some(_) => {}
         }
         faults.chunks.len() as u64 + faults.others
+    }
+
+    /// Counts a chunk that was read back from the device and found damaged.
+    pub(crate) fn note_damaged(&self, chunk: ChunkName) {
+        let mut faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
+        if faults.damaged.insert(chunk) {
+            faults.damaged_count += 1;
+        }
+        if faults.damaged.len() > DAMAGED_NAMES_MAX {
+            faults.damaged.pop_first();
+        }
+    }
+
+    /// How many chunks were found damaged.
+    pub(crate) fn damaged(&self) -> u64 {
+        self.faults.lock().unwrap_or_else(PoisonError::into_inner).damaged_count
     }
 
     /// A write or a sync failed, or the index did: nothing more is taken.

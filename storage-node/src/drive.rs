@@ -145,6 +145,12 @@ impl Drive {
         &self.core.dir
     }
 
+    /// Chunks found damaged since the drive was opened, whether repaired or not. After a restart, those of the latest scrub pass.
+    pub fn damaged_chunks(&self) -> u64 {
+        let scrub = *self.core.scrub.lock().unwrap_or_else(PoisonError::into_inner);
+        self.core.condition.damaged().max(scrub.damaged)
+    }
+
     /// What it can say about itself, in figures.
     pub fn stats(&self) -> DriveStats {
         let core = &*self.core;
@@ -328,7 +334,8 @@ impl ChunkStore for Drive {
 
     fn health(&self) -> DriveHealth {
         let core = &*self.core;
-        let space = core.dir.files().space(core.dir.path()).unwrap_or_else(|error| {
+        // Not the drive's own directory: after an unmount that may still exist, on the parent filesystem.
+        let space = core.dir.files().space(&core.dir.chunks()).unwrap_or_else(|error| {
             // Whoever looks at a drive that is known to have failed learns nothing new.
             if core.condition.writable().is_ok() {
                 core.condition.fault(None, &error);

@@ -6,6 +6,7 @@ mod balancer;
 mod cluster;
 mod cut_off;
 mod dead_disk;
+mod diagnostics;
 mod draining;
 mod encryption;
 mod exposure;

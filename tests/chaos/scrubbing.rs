@@ -107,6 +107,15 @@ async fn what_rotted_is_found_by_a_scrub_and_rebuilt() {
     let rebuilt = |status: &Value| status["repair"]["chunks_rebuilt"].as_u64();
     cluster.wait_until("rebuilt", PATIENCE, |status| rebuilt(status) == Some(1) && status["fully_redundant"] == true);
 
+    // The repair does not clear the warning, and every node reports it.
+    let name = asked(&cluster, &["drive", "identify", drive])["label"].as_str().unwrap().to_owned();
+    for node in &nodes {
+        for command in ["status", "doctor"] {
+            let (text, _) = cluster.ask_node(node, &[command]);
+            assert!(text.contains(&format!("{name} returned 1 damaged chunk")) && text.contains("replac"), "{text}");
+        }
+    }
+
     // All of them. The old chunk may still lie there until it is collected, and is not rebuilt once more.
     let before = passes(&asked(&cluster, &["scrub", "status"]));
     let (said, code) = cluster.ask(&["scrub", "start"]);

@@ -72,9 +72,10 @@ async fn ask(client: Arc<Inner>) {
             std::mem::take(&mut state.waiting)
         };
         let view = view(&client).await;
-        for reply in waiting {
+        // The last waiter gets the original. A copy kept here could outlive the session that this waiter closes next.
+        for (view, reply) in std::iter::repeat_n(view, waiting.len()).zip(waiting) {
             // Whoever went away needs no view.
-            drop(reply.send(view.clone()));
+            drop(reply.send(view));
         }
     }
 }
@@ -101,7 +102,10 @@ async fn view(client: &Inner) -> Result<View, ReadError> {
 }
 
 fn nobody_leads(node: &Node) -> ReadError {
-    ReadError::Unavailable(format!("no leader within {:?}", node.config.deadline))
+    ReadError::Unavailable(format!(
+        "no quorum: no leader was confirmed within {:?}; run `cairn status`",
+        node.config.deadline
+    ))
 }
 
 fn stopped() -> ReadError {

@@ -90,7 +90,11 @@ impl Core {
     }
 
     pub(super) async fn read_back(self: &Arc<Self>, name: ChunkName) -> Result<Arc<ChunkHead>, ChunkError> {
-        self.on_a_reading_thread(move |core| core.verify_on_device(name)).await
+        let verified = self.on_a_reading_thread(move |core| core.verify_on_device(name)).await;
+        if let Err(ChunkError::Damaged { .. }) = verified {
+            self.condition.note_damaged(name);
+        }
+        verified
     }
 
     /// A census reads whole listings; it has time for a hop, and the tasks it would hold up have not.

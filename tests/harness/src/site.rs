@@ -229,7 +229,12 @@ impl Site {
 
     /// Starts a node that cannot serve before other nodes are started.
     pub fn start_without_waiting(&mut self, machine: &str) {
-        let child = self.spawn(machine, &[], Stdio::inherit());
+        self.launch(machine, Stdio::inherit());
+    }
+
+    /// Starts the node of a machine without waiting until it serves. Its log goes to `errors`.
+    pub fn launch(&mut self, machine: &str, errors: Stdio) {
+        let child = self.spawn(machine, &[], errors);
         assert!(self.running.insert(machine.to_owned(), child).is_none(), "{machine} runs already");
     }
 

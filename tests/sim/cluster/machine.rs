@@ -362,6 +362,7 @@ impl Machine {
             ),
             sessions: SessionPolicy { term, renew_at_least: term / 6, renew_at_most: term / 12 },
             hearing: Hearing::Heartbeats,
+            startup: Arc::default(),
             network: Arc::new(PoweredNetwork {
                 network: self.site.network.endpoint(ip(self.number)),
                 power: power.clone(),
