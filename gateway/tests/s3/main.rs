@@ -4,6 +4,8 @@
 
 mod access_keys;
 mod authority;
+mod authorization_races;
+mod authorization_scope;
 mod boundaries;
 mod buckets;
 mod configurations;

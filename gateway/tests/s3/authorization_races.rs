@@ -1,0 +1,435 @@
+//! Every operation, crossed with every change that can invalidate its authorization while the request is in progress.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use cairn_core::{BucketId, BucketName, ClusterId, ObjectKey};
+use cairn_gateway::authority::{cluster_owner, user_id};
+use cairn_gateway::guard::operations;
+use cairn_machine::operation::{Conditions, NewContent, VersionChoice};
+use cairn_machine::rows::access_key::AccessKeyRow;
+use cairn_machine::rows::config::{BucketConfig, ConfigKind};
+use cairn_machine::rows::upload::UploadId;
+use cairn_machine::{Operation, Outcome, Row};
+use cairn_metadata::{Client, query};
+use http_body::Frame;
+use http_body_util::{BodyExt, Full, StreamBody};
+
+use crate::support::client::{Answer, Ask};
+use crate::support::signer::Signer;
+use crate::support::{OTHER_KEY, OTHER_SECRET, Server, md5};
+
+/// One request for each operation: `name | method | target | headers | body`. `{b}` is the bucket, `{u}` an upload of the key
+/// `k`, and `{large}` a body that is too large to be packed.
+const REQUESTS: &str = r#"
+ListBuckets | GET | / | |
+CreateBucket | PUT | /{b}-new | | <CreateBucketConfiguration></CreateBucketConfiguration>
+HeadBucket | HEAD | /{b} | |
+DeleteBucket | DELETE | /{b} | |
+GetBucketLocation | GET | /{b}?location= | |
+ListObjects | GET | /{b} | |
+ListObjectsV2 | GET | /{b}?list-type=2 | |
+ListObjectVersions | GET | /{b}?versions= | |
+ListMultipartUploads | GET | /{b}?uploads= | |
+GetBucketVersioning | GET | /{b}?versioning= | |
+PutBucketVersioning | PUT | /{b}?versioning= | | <VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>
+GetBucketTagging | GET | /{b}?tagging= | |
+PutBucketTagging | PUT | /{b}?tagging= | | <Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>
+DeleteBucketTagging | DELETE | /{b}?tagging= | |
+GetBucketPolicy | GET | /{b}?policy= | |
+GetBucketPolicyStatus | GET | /{b}?policyStatus= | |
+PutBucketPolicy | PUT | /{b}?policy= | | {"Statement": {"Effect": "Allow", "Principal": "*", "Action": "*", "Resource": "*"}}
+DeleteBucketPolicy | DELETE | /{b}?policy= | |
+GetPublicAccessBlock | GET | /{b}?publicAccessBlock= | |
+PutPublicAccessBlock | PUT | /{b}?publicAccessBlock= | | <PublicAccessBlockConfiguration></PublicAccessBlockConfiguration>
+DeletePublicAccessBlock | DELETE | /{b}?publicAccessBlock= | |
+GetBucketOwnershipControls | GET | /{b}?ownershipControls= | |
+PutBucketOwnershipControls | PUT | /{b}?ownershipControls= | | <OwnershipControls><Rule><ObjectOwnership>ObjectWriter</ObjectOwnership></Rule></OwnershipControls>
+DeleteBucketOwnershipControls | DELETE | /{b}?ownershipControls= | |
+GetBucketLifecycleConfiguration | GET | /{b}?lifecycle= | |
+PutBucketLifecycleConfiguration | PUT | /{b}?lifecycle= | | <LifecycleConfiguration><Rule><Status>Enabled</Status><Filter></Filter><Expiration><Days>1</Days></Expiration></Rule></LifecycleConfiguration>
+DeleteBucketLifecycle | DELETE | /{b}?lifecycle= | |
+GetBucketWebsite | GET | /{b}?website= | |
+PutBucketWebsite | PUT | /{b}?website= | | <WebsiteConfiguration><IndexDocument><Suffix>index.html</Suffix></IndexDocument></WebsiteConfiguration>
+DeleteBucketWebsite | DELETE | /{b}?website= | |
+GetBucketEncryption | GET | /{b}?encryption= | |
+PutBucketEncryption | PUT | /{b}?encryption= | | <ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault><SSEAlgorithm>AES256</SSEAlgorithm></ApplyServerSideEncryptionByDefault></Rule></ServerSideEncryptionConfiguration>
+DeleteBucketEncryption | DELETE | /{b}?encryption= | |
+GetBucketCors | GET | /{b}?cors= | |
+PutBucketCors | PUT | /{b}?cors= | | <CORSConfiguration><CORSRule><AllowedMethod>GET</AllowedMethod><AllowedOrigin>*</AllowedOrigin></CORSRule></CORSConfiguration>
+DeleteBucketCors | DELETE | /{b}?cors= | |
+GetBucketAcl | GET | /{b}?acl= | |
+PutBucketAcl | PUT | /{b}?acl= | | <AccessControlPolicy><AccessControlList></AccessControlList></AccessControlPolicy>
+GetObjectLockConfiguration | GET | /{b}?object-lock= | |
+PutObjectLockConfiguration | PUT | /{b}?object-lock= | | <ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>
+GetBucketLogging | GET | /{b}?logging= | |
+PutBucketLogging | PUT | /{b}?logging= | | <BucketLoggingStatus></BucketLoggingStatus>
+GetBucketNotificationConfiguration | GET | /{b}?notification= | |
+PutBucketNotificationConfiguration | PUT | /{b}?notification= | | <NotificationConfiguration></NotificationConfiguration>
+GetBucketRequestPayment | GET | /{b}?requestPayment= | |
+PutBucketRequestPayment | PUT | /{b}?requestPayment= | | <RequestPaymentConfiguration><Payer>BucketOwner</Payer></RequestPaymentConfiguration>
+GetBucketAccelerateConfiguration | GET | /{b}?accelerate= | |
+PutBucketAccelerateConfiguration | PUT | /{b}?accelerate= | | <AccelerateConfiguration><Status>Suspended</Status></AccelerateConfiguration>
+GetBucketAbac | GET | /{b}?abac= | |
+PutBucketAbac | PUT | /{b}?abac= | | <AbacStatus><Status>Disabled</Status></AbacStatus>
+GetBucketReplication | GET | /{b}?replication= | |
+DeleteBucketReplication | DELETE | /{b}?replication= | |
+ListBucketAnalyticsConfigurations | GET | /{b}?analytics= | |
+GetBucketAnalyticsConfiguration | GET | /{b}?analytics=&id=a | |
+DeleteBucketAnalyticsConfiguration | DELETE | /{b}?analytics=&id=a | |
+ListBucketIntelligentTieringConfigurations | GET | /{b}?intelligent-tiering= | |
+GetBucketIntelligentTieringConfiguration | GET | /{b}?intelligent-tiering=&id=a | |
+DeleteBucketIntelligentTieringConfiguration | DELETE | /{b}?intelligent-tiering=&id=a | |
+ListBucketInventoryConfigurations | GET | /{b}?inventory= | |
+GetBucketInventoryConfiguration | GET | /{b}?inventory=&id=a | |
+DeleteBucketInventoryConfiguration | DELETE | /{b}?inventory=&id=a | |
+ListBucketMetricsConfigurations | GET | /{b}?metrics= | |
+GetBucketMetricsConfiguration | GET | /{b}?metrics=&id=a | |
+DeleteBucketMetricsConfiguration | DELETE | /{b}?metrics=&id=a | |
+GetObject | GET | /{b}/k | |
+HeadObject | HEAD | /{b}/k | |
+GetObjectAttributes | GET | /{b}/k?attributes= | x-amz-object-attributes: ETag |
+ListObjectAnnotations | GET | /{b}/k?annotation= | |
+PutObject | PUT | /{b}/k | |
+PutObject | PUT | /{b}/k | | small
+PutObject | PUT | /{b}/k | | {large}
+CopyObject | PUT | /{b}/k | x-amz-copy-source: /{b}/source |
+DeleteObject | DELETE | /{b}/k | |
+DeleteObjects | POST | /{b}?delete= | | <Delete><Object><Key>k</Key></Object></Delete>
+GetObjectTagging | GET | /{b}/k?tagging= | |
+PutObjectTagging | PUT | /{b}/k?tagging= | | <Tagging><TagSet></TagSet></Tagging>
+DeleteObjectTagging | DELETE | /{b}/k?tagging= | |
+GetObjectAcl | GET | /{b}/k?acl= | |
+PutObjectAcl | PUT | /{b}/k?acl= | | <AccessControlPolicy><AccessControlList></AccessControlList></AccessControlPolicy>
+GetObjectRetention | GET | /{b}/k?retention= | |
+PutObjectRetention | PUT | /{b}/k?retention= | | <Retention></Retention>
+GetObjectLegalHold | GET | /{b}/k?legal-hold= | |
+PutObjectLegalHold | PUT | /{b}/k?legal-hold= | | <LegalHold><Status>OFF</Status></LegalHold>
+CreateMultipartUpload | POST | /{b}/k?uploads= | |
+UploadPart | PUT | /{b}/k?partNumber=2&uploadId={u} | | small
+UploadPart | PUT | /{b}/k?partNumber=2&uploadId={u} | | {large}
+UploadPartCopy | PUT | /{b}/k?partNumber=2&uploadId={u} | x-amz-copy-source: /{b}/source |
+ListParts | GET | /{b}/k?uploadId={u} | |
+AbortMultipartUpload | DELETE | /{b}/k?uploadId={u} | |
+CompleteMultipartUpload | POST | /{b}/k?uploadId={u} | | <CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>d41d8cd98f00b204e9800998ecf8427e</ETag></Part></CompleteMultipartUpload>
+"#;
+
+/// Operations that use a write method but change nothing in the test's bucket, so they may take effect before the change.
+const NO_EFFECT: &[&str] = &[
+    "DeleteBucketLifecycle",
+    "DeleteBucketReplication",
+    "DeleteBucketWebsite",
+    "PutBucketAbac",
+    "PutBucketAccelerateConfiguration",
+    "PutBucketLogging",
+    "PutBucketNotificationConfiguration",
+    "PutBucketRequestPayment",
+];
+
+/// The tag that makes an object private in the test's policy. It must never appear in a response.
+const SECRET: &str = "classified";
+
+#[derive(Debug, Clone, Copy)]
+struct Case {
+    operation: &'static str,
+    method: &'static str,
+    target: &'static str,
+    header: Option<(&'static str, &'static str)>,
+    body: &'static str,
+}
+
+fn cases() -> impl Iterator<Item = Case> {
+    REQUESTS.trim().lines().map(|line| {
+        let [operation, method, target, header, body] = line.split('|').map(str::trim).collect::<Vec<_>>()[..] else {
+            panic!("malformed case: {line}")
+        };
+        Case { operation, method, target, header: header.split_once(": "), body }
+    })
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Change {
+    BucketCreated,
+    BucketRecreated,
+    ObjectCreated,
+    ObjectReplaced,
+    KeyRevoked,
+    PolicyRemoved,
+    /// The policy is replaced by one that still allows the request.
+    PolicyRewritten,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Timing {
+    /// The change commits after the server has started to read the body, before the first byte arrives.
+    DuringBody,
+    /// The change is queued when the request arrives: the request is authorized without it and commits after it.
+    BeforeCommit,
+}
+
+impl Change {
+    fn invalidates(self, case: Case) -> bool {
+        match self {
+            Self::KeyRevoked => true,
+            Self::PolicyRewritten => false,
+            Self::BucketCreated | Self::BucketRecreated | Self::PolicyRemoved => {
+                !matches!(case.operation, "ListBuckets" | "CreateBucket")
+            }
+            Self::ObjectCreated | Self::ObjectReplaced => {
+                case.target.starts_with("/{b}/k") || case.operation == "DeleteObjects"
+            }
+        }
+    }
+}
+
+fn user(ask: Ask<'_>) -> Ask<'_> {
+    ask.signer(Signer::new(OTHER_KEY, OTHER_SECRET))
+}
+
+/// Allows the user everything, except on objects that are tagged as secret.
+fn policy(id: &str) -> String {
+    let user = user_id(ClusterId(5), OTHER_KEY);
+    format!(
+        r#"{{"Id": "{id}", "Statement": [{{"Effect": "Allow", "Principal": {{"AWS": "{user}"}}, "Action": "*", "Resource": "*"}},
+        {{"Effect": "Deny", "Principal": "*", "Action": "*", "Resource": "*",
+          "Condition": {{"StringEquals": {{"s3:ExistingObjectTag/level": "{SECRET}"}}}}}}]}}"#
+    )
+}
+
+fn key(name: &str) -> ObjectKey {
+    ObjectKey::new(name).unwrap()
+}
+
+fn bucket_id(server: &Server, name: &str) -> BucketId {
+    query::bucket_by_name(&server.metadata.read_stale(), &BucketName::new(name).unwrap()).unwrap().unwrap().0
+}
+
+/// Creates the state before a change. Returns the upload's id and the operations that make the change.
+async fn prepare(server: &Server, name: &str, case: Case, change: Change) -> (String, Vec<Operation>) {
+    let http = &server.http;
+    let create = Operation::CreateBucket {
+        name: BucketName::new(name).unwrap(),
+        owner: cluster_owner(ClusterId(5)),
+        lock: None,
+        acl: None,
+    };
+    if change == Change::BucketCreated {
+        return ("0".to_owned(), vec![create]);
+    }
+    http.ask("PUT", &format!("/{name}")).header("x-amz-bucket-object-lock-enabled", "true").send().await.ok();
+    http.put(&format!("/{name}?policy="), policy("first")).await.ok();
+    let bucket = bucket_id(server, name);
+    let mut emptying = Vec::new();
+    let objects = match (case.operation, change) {
+        ("DeleteBucket", _) => &[][..],
+        (_, Change::ObjectCreated) => &["source"],
+        _ => &["source", "k"],
+    };
+    for object in objects {
+        let put = http.put(&format!("/{name}/{object}"), "").await.ok();
+        let version = VersionChoice::Exactly(put.header("x-amz-version-id").parse().unwrap());
+        let conditions = Conditions::default();
+        emptying.push(Operation::DeleteObject { bucket, key: key(object), version, conditions, bypass: None });
+    }
+    let mut upload = String::new();
+    if case.target.contains("{u}") {
+        upload = user(http.ask("POST", &format!("/{name}/k?uploads="))).send().await.ok().xml("UploadId").unwrap();
+        user(http.ask("PUT", &format!("/{name}/k?partNumber=1&uploadId={upload}"))).send().await.ok();
+        emptying.push(Operation::AbortUpload { bucket, key: key("k"), upload: UploadId(upload.parse().unwrap()) });
+    }
+    let operations = match change {
+        Change::BucketCreated => unreachable!("returned above"),
+        Change::BucketRecreated => [emptying, vec![Operation::DeleteBucket { id: bucket }, create]].concat(),
+        Change::ObjectCreated | Change::ObjectReplaced => {
+            let view = server.metadata.read_stale();
+            let template = query::newest(&view, bucket_id(server, "templates"), &key("secret")).unwrap().unwrap();
+            vec![Operation::PutObject {
+                bucket,
+                key: key("k"),
+                attributes: template.object().unwrap().0.clone(),
+                content: NewContent::Extents(Vec::new()),
+                conditions: Conditions::default(),
+                session: server.metadata.session(),
+            }]
+        }
+        Change::KeyRevoked => vec![Operation::RemoveAccessKey { id: OTHER_KEY.into() }],
+        Change::PolicyRemoved => vec![Operation::RemoveBucketConfig { id: bucket, kind: ConfigKind::Policy }],
+        Change::PolicyRewritten => {
+            vec![Operation::PutBucketConfig { id: bucket, config: BucketConfig::Policy(policy("second")) }]
+        }
+    };
+    (upload, operations)
+}
+
+async fn commit(metadata: Client, operations: Vec<Operation>) {
+    let outcomes = metadata.propose(operations).await.unwrap();
+    assert!(!outcomes.iter().any(|outcome| matches!(outcome, Outcome::Refused(_))), "{outcomes:?}");
+}
+
+/// Sends the case's request as the user, and makes the change at the given moment.
+async fn race(server: &Server, name: &str, case: Case, change: Change, timing: Timing) -> Answer {
+    let (upload, operations) = prepare(server, name, case, change).await;
+    let body = if case.body == "{large}" { "x".repeat((1 << 20) + 1) } else { case.body.to_owned() };
+    let mut ask = user(server.http.ask(case.method, &case.target.replace("{b}", name).replace("{u}", &upload)));
+    if let Some((header, value)) = case.header {
+        ask = ask.header(header, &value.replace("{b}", name));
+    }
+    if case.method == "PUT" || case.method == "POST" {
+        ask = ask.header("content-length", &body.len().to_string());
+    }
+    if !body.is_empty() {
+        ask = ask.header("content-md5", &md5(&body));
+    }
+    let (head, body) = (ask.payload("UNSIGNED-PAYLOAD").signed().0, Bytes::from(body));
+    let change = commit(server.metadata.clone(), operations);
+    let response = match timing {
+        Timing::DuringBody => {
+            let late = futures::stream::once(async move {
+                change.await;
+                Ok::<_, Infallible>(Frame::data(body))
+            });
+            server.gateway.answer(head.body(StreamBody::new(Box::pin(late))).unwrap()).await
+        }
+        // On a single-threaded runtime the log cannot apply the change before the request has been polled.
+        Timing::BeforeCommit => futures::join!(change, server.gateway.answer(head.body(Full::new(body)).unwrap())).1,
+    };
+    let (parts, body) = response.into_parts();
+    Answer { status: parts.status, headers: parts.headers, body: body.collect().await.unwrap().to_bytes() }
+}
+
+/// Whether the response is correct for a request that raced with the change.
+fn is_correct(case: Case, change: Change, timing: Timing, response: &Answer) -> bool {
+    // DeleteObjects reports the error of each key in the body of a 200 response.
+    let code = response.xml("Code").unwrap_or_default();
+    let denied = response.status == 403 || ["AccessDenied", "NoSuchBucket"].contains(&code.as_str());
+    let writes = !matches!(case.method, "GET" | "HEAD") && !NO_EFFECT.contains(&case.operation);
+    let leaked = case.operation != "GetBucketPolicy" && format!("{response:?}").contains(SECRET);
+    if leaked || response.status.is_server_error() || response.status == 400 {
+        false
+    } else if !change.invalidates(case) {
+        !denied
+    } else if writes || timing == Timing::DuringBody {
+        denied || response.status == 404
+    } else {
+        true
+    }
+}
+
+async fn cross_all_operations_with(change: Change) {
+    let server = crate::encryption::server().await;
+    server.http.put("/templates", "").await.ok();
+    let template = server.http.ask("PUT", "/templates/secret").header("x-amz-meta-level", SECRET);
+    template.header("x-amz-tagging", &format!("level={SECRET}")).send().await.ok();
+    let access_key = AccessKeyRow::get(&server.metadata.read_stale(), &OTHER_KEY.to_owned()).unwrap().unwrap();
+    let mut failures = Vec::new();
+    for (number, case) in cases().enumerate() {
+        for timing in [Timing::DuringBody, Timing::BeforeCommit] {
+            if timing == Timing::DuringBody && case.body.is_empty() {
+                continue;
+            }
+            let response = race(&server, &format!("bucket-{number}-{}", timing as u8), case, change, timing).await;
+            if !is_correct(case, change, timing, &response) {
+                failures.push(format!("{} {timing:?}: {} {:?}", case.operation, response.status, response.xml("Code")));
+            }
+            if change == Change::KeyRevoked {
+                let sealed_secret = access_key.sealed_secret.clone();
+                let restore = Operation::PutAccessKey { id: OTHER_KEY.into(), sealed_secret, root: false };
+                commit(server.metadata.clone(), vec![restore]).await;
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{change:?}: {} failures: {failures:#?}", failures.len());
+    server.check();
+}
+
+#[test]
+fn table_covers_every_operation() {
+    let covered: BTreeSet<_> = cases().map(|case| case.operation).collect();
+    assert_eq!(covered, operations::names().collect());
+}
+
+#[tokio::test]
+async fn request_cannot_reach_bucket_created_later() {
+    cross_all_operations_with(Change::BucketCreated).await;
+}
+
+#[tokio::test]
+async fn request_cannot_reach_bucket_recreated_by_another_user() {
+    cross_all_operations_with(Change::BucketRecreated).await;
+}
+
+#[tokio::test]
+async fn request_cannot_reach_object_created_later() {
+    cross_all_operations_with(Change::ObjectCreated).await;
+}
+
+#[tokio::test]
+async fn request_cannot_reach_object_replaced_later() {
+    cross_all_operations_with(Change::ObjectReplaced).await;
+}
+
+#[tokio::test]
+async fn request_does_not_commit_after_its_key_is_revoked() {
+    cross_all_operations_with(Change::KeyRevoked).await;
+}
+
+#[tokio::test]
+async fn request_does_not_commit_after_its_policy_is_removed() {
+    cross_all_operations_with(Change::PolicyRemoved).await;
+}
+
+#[tokio::test]
+async fn request_is_retried_when_a_changed_policy_still_allows_it() {
+    cross_all_operations_with(Change::PolicyRewritten).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn permission_to_list_never_reads_a_private_object() {
+    let server = Server::start().await;
+    server.http.ask("PUT", "/bucket").header("x-amz-acl", "public-read").send().await.ok();
+    let done = Arc::new(AtomicBool::new(false));
+    let poll = |_| {
+        let (gateway, done) = (Arc::clone(&server.gateway), Arc::clone(&done));
+        tokio::spawn(async move {
+            while !done.load(Ordering::Relaxed) {
+                let request = http::Request::get("/bucket/k").header("host", "localhost");
+                let status = gateway.answer(request.body(Full::<Bytes>::default()).unwrap()).await.status();
+                assert!(status == 403 || status == 404, "{status}");
+                tokio::task::yield_now().await;
+            }
+        })
+    };
+    let pollers: Vec<_> = (0..4).map(poll).collect();
+    for _ in 0..200 {
+        server.http.put("/bucket/k", SECRET).await.ok();
+        server.http.delete("/bucket/k").await.ok();
+    }
+    done.store(true, Ordering::Relaxed);
+    for poller in pollers {
+        poller.await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn authorized_requests_succeed_while_the_object_is_overwritten() {
+    let server = Server::start().await;
+    let http = &server.http;
+    user(http.ask("PUT", "/bucket")).send().await.ok();
+    let overwrite = || async { user(http.ask("PUT", "/bucket/k")).body("text").send().await.ok() };
+    overwrite().await;
+    let overwriter = |_| async {
+        for _ in 0..60 {
+            overwrite().await;
+        }
+    };
+    let client = async {
+        for _ in 0..30 {
+            user(http.ask("GET", "/bucket/k")).send().await.ok();
+            user(http.ask("PUT", "/bucket/k?acl=")).header("x-amz-acl", "public-read").send().await.ok();
+        }
+    };
+    futures::join!(futures::future::join_all((0..4).map(overwriter)), client);
+}
