@@ -4,29 +4,26 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use cairn_core::{Clock, ClusterId};
-use cairn_metadata::{Client, authorship, query};
+use cairn_metadata::{Client, authorship};
 use http::{Extensions, HeaderMap, Method, Uri};
 use s3s::access::{S3Access, S3AccessContext};
-use s3s::dto::CopySource;
 use s3s::path::S3Path;
-use s3s::{S3Error, S3Result, s3_error};
+use s3s::{S3Result, s3_error};
 use sha2::{Digest as _, Sha256};
 
 use crate::auth::AccessKeys;
-use crate::authority::demands::{self, Demand, Need};
+use crate::authority::authorized::{Authorized, Principal, RequestHead};
+use crate::authority::decision::Decision;
+use crate::authority::demands::{self, Need};
 use crate::authority::facts::Facts;
-use crate::authority::situation::{Judged, Situation, Wanted};
-use crate::authority::{Identity, lists, user_id};
+use crate::authority::{Identity, user_id};
 use crate::body::{BodyFault, BodyWatch};
 use crate::budget::MemoryBudget;
 use crate::fault::Fault;
 use crate::guard::{self, BodyKind, OperationShape};
-use crate::names;
 use crate::query_string;
-use crate::sent::{self, text};
 
-/// Whose signature was verified, where that was not s3s: the access key. Behind the access check every request has an
-/// [`Identity`] among its extensions, whoever verified it.
+/// Whose signature was verified, where that was not s3s: the access key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
     /// The key's id.
@@ -46,9 +43,6 @@ pub struct Peer {
 pub fn scheme(of_request: &Extensions) -> &'static str {
     if of_request.get::<Peer>().is_some_and(|peer| peer.secure) { "https" } else { "http" }
 }
-
-/// Conditions of writes that say of the object that is there how it must be.
-const IF_MATCH: &[&str] = &["if-match", "x-amz-if-match-last-modified-time", "x-amz-if-match-size"];
 
 /// Judges every request before its body is read.
 #[derive(Debug, Clone)]
@@ -84,15 +78,15 @@ pub struct Question<'r> {
     pub peer: Option<Peer>,
 }
 
-/// A request that may be.
+/// An authorized request. The access check stores the content in the request's extensions, where the handler takes it from.
 #[derive(Debug)]
-pub struct Admitted {
-    /// Whose it is.
-    pub identity: Identity,
-    /// What its operation takes.
-    pub shape: &'static OperationShape,
-    /// The version that was judged by its own list.
-    pub judged: Option<Judged>,
+pub enum Admitted {
+    /// ListBuckets and CreateBucket, which concern no existing bucket.
+    Account(Identity),
+    /// A GET or HEAD request.
+    Read(Decision),
+    /// Any other request.
+    Write(Authorized),
 }
 
 /// What someone without a signature hears who wants to choose the answer's headers.
@@ -107,38 +101,6 @@ fn judge_overrides(uri: &Uri) -> S3Result<()> {
     Ok(())
 }
 
-fn denied() -> S3Error {
-    s3_error!(AccessDenied)
-}
-
-/// What a request demands beside its operation's own demand, by what its headers ask for.
-fn further_demands(demand: &Demand, headers: &HeaderMap) -> Vec<Demand> {
-    let mut further = Vec::new();
-    let writes = *demand == demands::PUT;
-    // Whoever may write an object may say whose it is and tag it, unless a policy has another opinion.
-    if writes && lists::is_in_headers(headers) {
-        further.push(Demand { need: demand.need, ..demands::PUT_OBJECT_ACL });
-    }
-    if writes && sent::has(headers, "x-amz-tagging") {
-        further.push(Demand { need: demand.need, ..demands::PUT_OBJECT_TAGS });
-    }
-    if writes && sent::has(headers, "x-amz-object-lock-mode") {
-        further.push(demands::PUT_RETENTION);
-    }
-    if writes && sent::has(headers, "x-amz-object-lock-legal-hold") {
-        further.push(demands::PUT_HOLD);
-    }
-    // Whoever hears whether a condition held knows something of what is there.
-    let conditional = IF_MATCH.iter().any(|name| sent::has(headers, name));
-    if conditional && (writes || *demand == demands::DELETE) {
-        further.push(demands::GET);
-    }
-    if text(headers, "x-amz-bypass-governance-retention").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
-        further.push(demands::BYPASS);
-    }
-    further
-}
-
 impl Access {
     /// Judges a request that was signed with this key, or with none.
     pub async fn admit(
@@ -146,111 +108,74 @@ impl Access {
         access_key: Option<String>,
         question: Question<'_>,
         watch: Option<&BodyWatch>,
-    ) -> S3Result<Admitted> {
-        let Question { operation, method, path, uri, headers, peer } = question;
-        let identity = self.identity(access_key).await?;
-        if identity == Identity::Anonymous {
+    ) -> S3Result<(&'static OperationShape, Admitted)> {
+        let Question { operation, method, uri, headers, .. } = question;
+        let principal = self.principal(access_key).await?;
+        if principal.identity == Identity::Anonymous {
             judge_overrides(uri)?;
         }
         let shape = guard::judge(operation, uri, headers)?;
         if let Some(watch) = watch {
             watch.belongs_to(shape.name);
         }
-        let now = self.clock.wall();
-        let facts =
-            Facts { operation: shape.name, uri, headers, identity: &identity, peer, now, tags: None, listed: None };
-        let judged = self.authorise(path, &facts).await?;
+        let admitted = self.authorize(principal, shape, question).await?;
         // Before a byte of the body is read, and not before it is known that the asker may ask.
         if let Some(covered) = self.client.covered()
             && !matches!(*method, Method::GET | Method::HEAD)
         {
             return Err(Fault::ReadOnly(covered.to_string()).into());
         }
-        Ok(Admitted { identity, shape, judged })
+        Ok((shape, admitted))
     }
 
-    async fn identity(&self, access_key: Option<String>) -> S3Result<Identity> {
+    async fn principal(&self, access_key: Option<String>) -> S3Result<Principal> {
         let Some(access_key) = access_key else {
             authorship::sign("");
-            return Ok(Identity::Anonymous);
+            return Ok(Principal { identity: Identity::Anonymous, key: None });
         };
         authorship::sign(&access_key);
         let row = self.keys.row(&access_key).await?.ok_or_else(|| s3_error!(InvalidAccessKeyId))?;
         let id = if row.root { self.owner.clone() } else { user_id(self.cluster, &access_key) };
-        Ok(Identity::User { id, access_key, root: row.root })
+        Ok(Principal { identity: Identity::User { id, access_key, root: row.root }, key: Some(row) })
     }
 
-    /// The situation of a bucket; `None` where there is no such bucket, which the operation says itself.
-    async fn situation(&self, bucket: &str) -> Result<Option<Situation>, Fault> {
-        let Ok(name) = names::bucket(bucket) else { return Ok(None) };
-        let view = self.client.read().await?;
-        match query::bucket_by_name(&view, &name)? {
-            Some((id, row)) => Ok(Some(Situation::read(view, id, &row, &self.owner)?)),
-            None => Ok(None),
+    async fn authorize(
+        &self,
+        principal: Principal,
+        shape: &OperationShape,
+        question: Question<'_>,
+    ) -> Result<Admitted, Fault> {
+        let Question { method, path, uri, headers, peer, .. } = question;
+        let (operation, received) = (shape.name, self.clock.wall());
+        if demands::of(operation).is_some_and(|demand| demand.need == Need::Signature) {
+            principal.identity.id().ok_or_else(|| s3_error!(AccessDenied))?;
+            return Ok(Admitted::Account(principal.identity));
         }
-    }
-
-    /// Whether somebody may do this. Says which version was judged by its own list.
-    async fn authorise(&self, path: &S3Path, facts: &Facts<'_>) -> Result<Option<Judged>, Fault> {
-        let (identity, headers) = (facts.identity, facts.headers);
-        let owners = ["x-amz-expected-bucket-owner", "x-amz-source-expected-bucket-owner"];
-        if identity.is_root() && owners.iter().all(|name| !sent::has(headers, name)) {
-            return Ok(None);
-        }
-        let demand = demands::of(facts.operation).ok_or_else(denied)?;
-        if demand.need == Need::Signature {
-            return if identity.id().is_some() { Ok(None) } else { Err(denied().into()) };
-        }
-        let (bucket, key) = match path {
-            S3Path::Object { bucket, key } => (bucket, Some(key)),
-            S3Path::Bucket { bucket } => (bucket, None),
-            S3Path::Root => return Err(denied().into()),
-        };
-        let mut judged = None;
-        if let Some(situation) = self.situation(bucket).await? {
-            if text(headers, owners[0]).is_some_and(|expected| expected != situation.owner) {
-                return Err(denied().into());
-            }
-            let pairs = query_string::pairs(facts.uri.query().unwrap_or_default()).map_err(Fault::from)?;
-            let version = pairs.iter().find(|pair| pair.name == "versionId").map(|pair| pair.value.as_ref());
-            let wanted = key.map(|key| Wanted { key, version });
-            let (allowed, version) = situation.allows(identity, &demand, wanted, facts)?;
-            // Which objects are to be deleted stands in a body that is read only for whoever may delete some.
-            let many = facts.operation == "DeleteObjects" && situation.may_allow(identity, demand.action);
-            if !allowed && !many {
-                return Err(denied().into());
-            }
-            for further in further_demands(&demand, headers) {
-                if !many && !situation.allows(identity, &further, wanted, facts)?.0 {
-                    return Err(denied().into());
-                }
-            }
-            judged = version.filter(|_| matches!(facts.operation, "GetObject" | "HeadObject"));
-        }
-        self.authorise_source(headers, facts).await?;
-        Ok(judged)
-    }
-
-    /// A copy reads its source.
-    async fn authorise_source(&self, headers: &HeaderMap, facts: &Facts<'_>) -> Result<(), Fault> {
-        let Some(source) = text(headers, "x-amz-copy-source") else { return Ok(()) };
-        let (bucket, key, version) = match CopySource::parse(source) {
-            Ok(CopySource::Bucket { bucket, key, version_id }) => (bucket, key, version_id),
-            Ok(_) => return Err(denied().into()),
-            Err(_) => {
-                return Err(s3_error!(InvalidArgument, "Copy Source must mention the source bucket and key.").into());
+        let path = (path.get_bucket_name().ok_or_else(|| s3_error!(AccessDenied))?, path.get_object_key());
+        let facts = Facts::new(operation, uri, headers, &principal.identity, peer, received);
+        // These writes read nothing that their guard does not cover, so a local view saves a round trip to the leader.
+        let local = principal.identity.is_root() && matches!(operation, "PutObject" | "DeleteObject");
+        let decision = match local.then(|| Decision::make(self.cluster, self.client.read_stale(), path, &facts)) {
+            Some(Ok(decision)) => decision,
+            Some(Err(_)) | None => {
+                let view = self.client.read().await?;
+                principal.check_key(&view)?;
+                Decision::make(self.cluster, view, path, &facts)?
             }
         };
-        let Some(situation) = self.situation(&bucket).await? else { return Ok(()) };
-        let expected = text(headers, "x-amz-source-expected-bucket-owner");
-        if expected.is_some_and(|expected| expected != situation.owner) {
-            return Err(denied().into());
+        if matches!(*method, Method::GET | Method::HEAD) {
+            return Ok(Admitted::Read(decision));
         }
-        let wanted = Some(Wanted { key: &key, version: version.as_deref() });
-        match situation.allows(facts.identity, &demands::GET, wanted, facts)?.0 {
-            true => Ok(()),
-            false => Err(denied().into()),
+        if demands::amends_object(operation) {
+            decision.object()?;
         }
+        let (key, uri, headers) = (path.1.map(str::to_owned), uri.clone(), headers.clone());
+        let head = RequestHead { principal, operation, key, uri, headers, peer, received };
+        let mut authorized = Authorized::new(self.client.clone(), head, decision);
+        if matches!(shape.body, BodyKind::Xml { .. }) {
+            authorized.await_body();
+        }
+        Ok(Admitted::Write(authorized))
     }
 }
 
@@ -276,10 +201,11 @@ impl S3Access for Access {
             headers: cx.headers(),
             peer,
         };
-        let Admitted { identity, shape, judged } = self.admit(access_key, question, watch.as_deref()).await?;
-        cx.extensions_mut().insert(identity);
-        if let Some(judged) = judged {
-            cx.extensions_mut().insert(judged);
+        let (shape, admitted) = self.admit(access_key, question, watch.as_deref()).await?;
+        match admitted {
+            Admitted::Account(identity) => drop(cx.extensions_mut().insert(identity)),
+            Admitted::Read(decision) => drop(cx.extensions_mut().insert(decision)),
+            Admitted::Write(authorized) => drop(cx.extensions_mut().insert(authorized)),
         }
         if let BodyKind::Xml { bytes_max } = shape.body {
             let promises = shape.promises(cx.headers())?;

@@ -11,12 +11,16 @@
 //! What cannot be read or understood allows nothing. Rows are read as they are now, so that a right that was taken away is
 //! gone with the answer that says so.
 //!
+//! - [`decision`]: the result of authorization, through which handlers reach buckets and objects
+//! - [`authorized`]: repeats authorization for writes whose decision has become stale
 //! - [`demands`]: what each operation demands
 //! - [`lists`]: access control lists, between S3's words and the rows
 //! - [`policy`]: policies of buckets, and what they say to a request
 //! - [`facts`]: what conditions of policies ask about a request
 //! - [`situation`]: everything about a bucket that decides, in one view of the rows
 
+pub mod authorized;
+pub mod decision;
 pub mod demands;
 pub mod facts;
 pub mod lists;
@@ -50,6 +54,14 @@ impl Identity {
         match self {
             Self::Anonymous => None,
             Self::User { id, .. } => Some(id),
+        }
+    }
+
+    /// The access key that signed the request.
+    pub fn access_key(&self) -> Option<&str> {
+        match self {
+            Self::Anonymous => None,
+            Self::User { access_key, .. } => Some(access_key),
         }
     }
 

@@ -32,12 +32,12 @@ pub mod versioning;
 pub mod versions;
 pub mod website;
 
-use cairn_core::{BucketId, BucketName};
-use cairn_machine::operation::Operation;
-use cairn_machine::rows::bucket::{BucketNameRow, BucketRow};
+use cairn_core::{BucketId, BucketName, LogIndex};
+use cairn_machine::operation::{Guard, Operation};
+use cairn_machine::rows::bucket::BucketRow;
 use cairn_machine::rows::config::{BucketConfig, Ownership};
 use cairn_machine::rows::lock::BucketLock;
-use cairn_machine::{Outcome, Refusal, Row as _, RowError};
+use cairn_machine::{Outcome, Refusal, RowError};
 use cairn_metadata::{View, query};
 use http::HeaderMap;
 use s3s::dto::{
@@ -46,12 +46,13 @@ use s3s::dto::{
 };
 use s3s::s3_error;
 
+use crate::authority::decision::Decision;
 use crate::authority::situation::owner_of;
 use crate::authority::{Identity, is_user_id, lists};
 use crate::fault::Fault;
 use crate::front::Core;
 use crate::names;
-use crate::outcome::unexpected;
+use crate::outcome::{last_or_first_refusal, unexpected};
 use crate::tags::{self, BUCKET_TAGS_MAX};
 
 /// The region where AWS leaves the location of a bucket empty.
@@ -64,22 +65,6 @@ const BUCKETS_MAX: usize = 10_000;
 const BUCKETS_PAGE: usize = 1000;
 
 impl Core {
-    /// The id of a bucket for a write. The rows as they are here are asked first: a write names the bucket by its id, so
-    /// one that was removed meanwhile is refused when the write is applied.
-    pub async fn bucket(&self, name: &str) -> Result<BucketId, Fault> {
-        let name = names::bucket(name).map_err(|_| Fault::NoSuchBucket)?;
-        if let Some(BucketNameRow { id }) = BucketNameRow::get(&self.stripes.client.read_stale(), &name)? {
-            return Ok(id);
-        }
-        self.bucket_row(&name).await.map(|(id, _)| id)
-    }
-
-    /// A bucket as it is now.
-    async fn bucket_row(&self, name: &BucketName) -> Result<(BucketId, BucketRow), Fault> {
-        let view = self.stripes.client.read().await?;
-        query::bucket_by_name(&view, name)?.ok_or(Fault::NoSuchBucket)
-    }
-
     /// Who owns a bucket, as it is shown.
     pub fn owner_of(&self, row: &BucketRow) -> Owner {
         lists::shown_owner(&owner_of(row, &self.owner), &self.owner)
@@ -117,10 +102,13 @@ pub async fn create(
     }
     // What is asked for beside the bucket is not there where the bucket was there before.
     let plain = lock.is_none() && acl.is_none() && ownership.is_none() && tags.is_empty();
-    let operation = Operation::CreateBucket { name, owner: owner.clone(), lock, acl };
+    let access_key = identity.access_key().map(str::to_owned);
+    let guard = Guard { decided_at: LogIndex(0), access_key, bucket: None, object: None };
+    let operation = guard.protect(Operation::CreateBucket { name, owner: owner.clone(), lock, acl });
     let outcomes = core.stripes.client.propose(vec![operation]).await?;
     let id = match outcomes.into_iter().next().expect("each operation has one outcome") {
         Outcome::BucketCreated(id) => id,
+        Outcome::Refused(Refusal::AuthorizationChanged) => return Err(s3_error!(InvalidAccessKeyId).into()),
         Outcome::Refused(Refusal::BucketExists { owner: taken }) => {
             let mine = taken == owner || (identity.is_root() && !is_user_id(&taken));
             // Where AWS leaves the location of a bucket empty, one's own bucket may be made again: it is there, as it was.
@@ -136,8 +124,10 @@ pub async fn create(
     };
     let tags = (!tags.is_empty()).then_some(BucketConfig::Tags(tags));
     for config in ownership.map(BucketConfig::Ownership).into_iter().chain(tags) {
-        match core.propose(Operation::PutBucketConfig { id, config }).await? {
+        match last_or_first_refusal(core.stripes.client.propose(vec![Operation::PutBucketConfig { id, config }]).await?)
+        {
             Outcome::Done => {}
+            Outcome::Refused(refusal) => return Err(Fault::of_refusal(refusal)),
             other => return Err(unexpected("the configuration of a new bucket", &other)),
         }
     }
@@ -167,24 +157,20 @@ impl Core {
 }
 
 /// Says that a bucket is there.
-pub async fn head(core: &Core, name: &str) -> Result<HeadBucketOutput, Fault> {
-    let name = names::bucket(name).map_err(|_| Fault::NoSuchBucket)?;
-    core.bucket_row(&name).await?;
-    Ok(HeadBucketOutput {
+pub fn head(core: &Core, decision: &Decision) -> HeadBucketOutput {
+    HeadBucketOutput {
         access_point_alias: Some(false),
-        bucket_arn: Some(arn(&name)),
+        bucket_arn: Some(arn(&decision.target().row.name)),
         bucket_region: Some(core.region_name().to_owned()),
         ..HeadBucketOutput::default()
-    })
+    }
 }
 
 /// Says where a bucket is.
-pub async fn location(core: &Core, name: &str) -> Result<GetBucketLocationOutput, Fault> {
-    let name = names::bucket(name).map_err(|_| Fault::NoSuchBucket)?;
-    core.bucket_row(&name).await?;
+pub fn location(core: &Core) -> GetBucketLocationOutput {
     let region = core.region_name();
     let named = (region != REGION_WITHOUT_NAME).then(|| BucketLocationConstraint::from(region.to_owned()));
-    Ok(GetBucketLocationOutput { location_constraint: named })
+    GetBucketLocationOutput { location_constraint: named }
 }
 
 type NamedBucket = (BucketName, BucketId, BucketRow);

@@ -79,7 +79,10 @@ async fn answered(verified: &S3Service, request: S3Request<Body>) -> S3Result<S3
             return Ok(xml(StatusCode::OK, document));
         }
         Method::POST => {
-            for tag in sent(body, &headers).await? {
+            let added = sent(body, &headers).await?;
+            // The first read authorized receiving the body. The bucket may have changed while it arrived.
+            tags = bucket.get().await?;
+            for tag in added {
                 tags.retain(|kept| kept.key != tag.key);
                 tags.push(tag);
             }

@@ -42,6 +42,7 @@ use self::parts::{Form, HEAD_BYTES_MAX, Progress};
 use self::policy::Policy;
 use crate::access::{Caller, declared_length, scheme};
 use crate::auth::Authenticator;
+use crate::authority::facts::OF_CLIENTS;
 use crate::body::BodyFault;
 use crate::bucket::url_encoding;
 use crate::mended::Texts;
@@ -175,8 +176,10 @@ fn target(uri: &Uri, key: &str) -> S3Result<Uri> {
 /// The headers of the PUT.
 fn headers(form: &Form, sent: &HeaderMap) -> S3Result<HeaderMap> {
     let mut headers = HeaderMap::new();
-    if let Some(host) = sent.get(HOST) {
-        headers.insert(HOST, host.clone());
+    for name in ["host"].iter().chain(OF_CLIENTS) {
+        for value in sent.get_all(*name) {
+            headers.append(*name, value.clone());
+        }
     }
     for (name, value) in &form.fields {
         let header = match name.as_str() {

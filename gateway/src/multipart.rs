@@ -26,13 +26,16 @@ use cairn_core::{BucketId, ObjectKey};
 use cairn_machine::Refusal;
 use cairn_machine::operation::Operation;
 use cairn_machine::rows::upload::{UploadId, UploadRow};
-use cairn_metadata::{View, query};
-use s3s::dto::{AbortMultipartUploadInput, AbortMultipartUploadOutput, Initiator, Owner};
+use cairn_metadata::query;
+use s3s::dto::{AbortMultipartUploadOutput, Initiator, Owner};
 
+use crate::authority::authorized::Authorized;
+use crate::authority::decision::Decision;
 use crate::authority::{is_user_id, lists};
 use crate::fault::Fault;
-use crate::front::Core;
-use crate::names;
+
+/// The initiator of an upload that was started by an unsigned request.
+pub const ANONYMOUS: &str = "anonymous";
 
 /// The full name of an upload.
 #[derive(Debug, Clone)]
@@ -48,7 +51,6 @@ pub struct Named {
 /// An upload that is under way, in one view of the rows.
 #[derive(Debug)]
 struct Found {
-    view: View,
     named: Named,
     row: UploadRow,
 }
@@ -62,26 +64,17 @@ fn upload_id(sent: &str) -> Result<UploadId, Fault> {
     sent.parse().map(UploadId).map_err(|_| no_such_upload())
 }
 
-/// Finds an upload. Where it is in the rows as they are here, they will do: who changes it asks the log anyway.
-async fn find(core: &Core, bucket: &str, key: String, upload: &str) -> Result<Found, Fault> {
-    let view = core.stripes.client.read_stale();
-    match find_in(view, bucket, &key, upload) {
-        Err(Fault::NoSuchBucket | Fault::Request(_)) => find_now(core, bucket, key, upload).await,
-        found => found,
-    }
+/// The upload that was authorized, which may not exist.
+fn named(decision: &Decision) -> Result<Named, Fault> {
+    let target = decision.target();
+    Ok(Named { bucket: target.bucket, key: target.key()?, upload: upload_id(target.upload_id())? })
 }
 
-/// Finds an upload in the rows as they are now.
-async fn find_now(core: &Core, bucket: &str, key: String, upload: &str) -> Result<Found, Fault> {
-    find_in(core.stripes.client.read().await?, bucket, &key, upload)
-}
-
-fn find_in(view: View, bucket: &str, key: &str, upload: &str) -> Result<Found, Fault> {
-    let name = names::bucket(bucket).map_err(|_| Fault::NoSuchBucket)?;
-    let (bucket, _) = query::bucket_by_name(&view, &name)?.ok_or(Fault::NoSuchBucket)?;
-    let named = Named { bucket, key: names::key(key.to_owned())?, upload: upload_id(upload)? };
-    let row = query::upload(&view, bucket, &named.key, named.upload)?.ok_or_else(no_such_upload)?;
-    Ok(Found { view, named, row })
+/// Finds the upload that was authorized.
+fn find(decision: &Decision) -> Result<Found, Fault> {
+    let named = named(decision)?;
+    let row = query::upload(decision.view(), named.bucket, &named.key, named.upload)?.ok_or_else(no_such_upload)?;
+    Ok(Found { named, row })
 }
 
 /// Who began an upload, of a bucket with this owner. What was written before there were users is the name of a key.
@@ -96,9 +89,11 @@ fn initiator(row: &UploadRow, owner: &Owner) -> Initiator {
 }
 
 /// Gives an upload up. What its parts hold goes a little later.
-pub async fn abort(core: &Core, input: AbortMultipartUploadInput) -> Result<AbortMultipartUploadOutput, Fault> {
-    let Found { named: Named { bucket, key, upload }, .. } =
-        find(core, &input.bucket, input.key, &input.upload_id).await?;
-    core.propose(Operation::AbortUpload { bucket, key, upload }).await?;
+pub async fn abort(mut authorized: Authorized) -> Result<AbortMultipartUploadOutput, Fault> {
+    let abort = |decision: &Decision| {
+        let Named { bucket, key, upload } = find(decision)?.named;
+        Ok(Operation::AbortUpload { bucket, key, upload })
+    };
+    authorized.commit(abort).await?;
     Ok(AbortMultipartUploadOutput::default())
 }

@@ -1,21 +1,8 @@
-//! One operation, proposed and answered: what most requests that change something come down to.
+//! Interpreting the outcomes of proposed operations.
 
-use cairn_machine::operation::Operation;
 use cairn_machine::{Outcome, Refusal};
 
 use crate::fault::Fault;
-use crate::front::Core;
-
-impl Core {
-    /// Proposes one operation. A refusal is a fault, so what comes back has happened.
-    pub async fn propose(&self, operation: Operation) -> Result<Outcome, Fault> {
-        let outcomes = self.stripes.client.propose(vec![operation]).await?;
-        match outcomes.into_iter().next().expect("each operation has one outcome") {
-            Outcome::Refused(refusal) => Err(Fault::of_refusal(refusal)),
-            outcome => Ok(outcome),
-        }
-    }
-}
 
 /// What came of operations that build on each other: the outcome of the last one, or the refusal that the others follow
 /// from.

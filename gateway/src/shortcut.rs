@@ -14,9 +14,9 @@ use std::sync::Arc;
 use http::{Method, StatusCode, header, request};
 use s3s::dto::PutObjectInput;
 use s3s::path::{S3Path, parse_virtual_hosted_style};
-use s3s::{Body, HttpResponse, S3Result};
+use s3s::{Body, HttpResponse, S3Result, s3_error};
 
-use crate::access::{Access, Question};
+use crate::access::{Access, Admitted, Question};
 use crate::body::BodyWatch;
 use crate::bucket::url_encoding;
 use crate::front::Core;
@@ -72,19 +72,17 @@ impl Shortcut {
         let request::Parts { method, uri, headers, extensions, .. } = head;
         let Plain { operation, object, put } = plain;
         let question = Question { operation, method, path: &object, uri, headers, peer: extensions.get().copied() };
-        let admitted = self.access.admit(Some(access_key), question, Some(watch)).await?;
-        let S3Path::Object { bucket, key } = object else { unreachable!("only objects are reached this way") };
-        let (headers, bytes) = match put {
-            Some(mut input) => {
-                (input.bucket, input.key, input.body) = (bucket.into(), key.into(), Some(body.into()));
-                extensions.insert(admitted.identity);
-                (Box::pin(put::put(&self.core, &mut input, headers, extensions, None)).await?, None)
+        let (_, admitted) = self.access.admit(Some(access_key), question, Some(watch)).await?;
+        let (headers, bytes) = match (admitted, put) {
+            (Admitted::Write(authorized), Some(mut input)) => {
+                input.body = Some(body.into());
+                (Box::pin(put::put(&self.core, authorized, &mut input, headers, extensions, None)).await?, None)
             }
-            None => {
-                let (with_bytes, judged) = (*method == Method::GET, admitted.judged.as_ref());
-                let asked = Asked { version: None, part: None, with_bytes, headers, judged };
-                get::read(&self.core, &bucket, key.into(), asked).await?
+            (Admitted::Read(decision), None) => {
+                let asked = Asked { part: None, with_bytes: *method == Method::GET, headers };
+                get::read(&self.core, decision, asked).await?
             }
+            _ => return Err(s3_error!(InternalError)),
         };
         let mut answer = HttpResponse::new(bytes.map_or_else(Body::empty, Body::from));
         if headers.contains_key(header::CONTENT_RANGE) {

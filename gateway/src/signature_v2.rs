@@ -8,7 +8,7 @@
 //! Nothing here does I/O. The way of a request: [`Carried::of`], the key's secret, [`Carried::verify`], and
 //! [`Carried::take_out`], behind which nothing of the signature is left.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -122,11 +122,17 @@ impl Carried {
         let presigned = pairs.iter().any(|pair| pair.name == SIGNATURE);
         judge_headers(&head.headers)?;
         let mut kept: BTreeMap<&str, &Pair<'_>> = BTreeMap::new();
-        let mut hoisted = Vec::new();
+        let (mut hoisted, mut hoisted_names) = (Vec::new(), BTreeSet::new());
         for pair in &pairs {
-            if presigned && is_hoisted(&pair.name) {
-                hoisted.push(hoist(pair, &head.headers)?);
-            } else if kept.insert(&pair.name, pair).is_some() {
+            let repeated = if presigned && is_hoisted(&pair.name) {
+                let (name, value) = hoist(pair, &head.headers)?;
+                let repeated = !hoisted_names.insert(name.as_str().to_owned());
+                hoisted.push((name, value));
+                repeated
+            } else {
+                kept.insert(&pair.name, pair).is_some()
+            };
+            if repeated {
                 let name = names::xml_text(pair.name.to_string());
                 return Err(s3_error!(InvalidArgument, "The parameter {name} was sent more than once."));
             }

@@ -8,6 +8,10 @@
 //! Every object that is shown is asked of S3 like by anybody without a signature, so lists and policies decide here as they do
 //! there, and a website shows nothing that is not public.
 
+use cairn_machine::row::Row;
+use cairn_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
+use cairn_machine::rows::website::{RoutingRule, Website};
+use cairn_metadata::{Client, query};
 use http::header::{CONTENT_TYPE, HOST, LOCATION};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, request};
 use s3s::{Body, HttpResponse, S3Error, s3_error};
@@ -17,8 +21,8 @@ use crate::answer::escape;
 use crate::authority::facts::OF_CLIENTS;
 use crate::bucket::{url_encoding, website};
 use crate::fault::Fault;
+use crate::names;
 use crate::service::{self, Service};
-use cairn_machine::rows::website::{RoutingRule, Website};
 
 /// Headers that are passed on with the page that was asked for: what a browser has of it, and which part it wants. They say
 /// nothing of a page that is shown in its place.
@@ -38,10 +42,21 @@ pub async fn serve(service: &Service, bucket: &str, head: &request::Parts) -> Ht
     if !matches!(head.method, Method::GET | Method::HEAD) {
         return asked.failed(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed");
     }
-    let found = website::find(&service.client, bucket).await;
+    let found = configuration(&service.client, bucket).await;
     match found.and_then(|website| website.ok_or_else(|| website::no_website().into())) {
         Ok(website) => asked.answer(&website).await,
         Err(fault) => asked.refused(fault),
+    }
+}
+
+/// The website configuration is public, like CORS rules, and is read without authorization.
+async fn configuration(client: &Client, bucket: &str) -> Result<Option<Website>, Fault> {
+    let name = names::bucket(bucket).map_err(|_| Fault::NoSuchBucket)?;
+    let view = client.read().await?;
+    let (id, _) = query::bucket_by_name(&view, &name)?.ok_or(Fault::NoSuchBucket)?;
+    match BucketConfigRow::get(&view, &(id, ConfigKind::Website))?.map(|row| row.config) {
+        Some(BucketConfig::Website(website)) => Ok(Some(website)),
+        _ => Ok(None),
     }
 }
 

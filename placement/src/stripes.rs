@@ -21,7 +21,7 @@ use cairn_erasure::{
     ChunkPlace, ChunkSource, CodingPool, SealedExtent, StripeBuilder, StripeExtent, StripePlaces, StripeReader,
     StripeWriter, Targets, WriteStripeError,
 };
-use cairn_machine::operation::{NewExtent, NewPlace, Operation, ProfileChange};
+use cairn_machine::operation::{Guard, NewExtent, NewPlace, Operation, ProfileChange};
 use cairn_machine::rows::profile::ProfileId;
 use cairn_machine::rows::stripe::PlacedChunk;
 use cairn_machine::{Outcome, Refusal, RowError};
@@ -232,6 +232,16 @@ impl Stripes {
     /// the log is asked, and again when it says so: all stripes of a proposal are judged before the first is made, so that
     /// none was made in vain and the same proposal can come again.
     pub async fn commit(&self, stripes: &mut [Placed], operations: Vec<Operation>) -> Result<Vec<Outcome>, PlaceError> {
+        self.commit_if(None, stripes, operations).await
+    }
+
+    /// Like [`Self::commit`], but makes no stripe unless the guard holds. After that refusal the same stripes can be committed again.
+    pub async fn commit_if(
+        &self,
+        guard: Option<&Guard>,
+        stripes: &mut [Placed],
+        operations: Vec<Operation>,
+    ) -> Result<Vec<Outcome>, PlaceError> {
         let asked = operations.len();
         let mut proposal: Vec<Operation> = stripes.iter().map(Placed::make).collect();
         proposal.extend(stripes.iter().filter_map(Placed::of_profile));
@@ -243,6 +253,9 @@ impl Stripes {
                 self.leave_inactive(stripe).await?;
                 // Where its chunks are is all that may have changed.
                 *make = stripe.make();
+            }
+            if let Some((guard, first)) = guard.zip(stripes.first()) {
+                proposal[0] = guard.clone().protect(first.make());
             }
             let mut outcomes = self.client.propose_kept(&proposal).await?;
             assert_eq!(outcomes.len(), made + asked + stripes.len(), "each operation has one outcome");

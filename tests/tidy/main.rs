@@ -149,6 +149,18 @@ fn every_call_of_the_administration_is_on_its_page() {
 }
 
 #[test]
+fn gateway_resolves_bucket_names_only_during_authorization() {
+    // CORS rules and website configurations are public.
+    let allowed = ["gateway/src/authority/decision.rs", "gateway/src/cors.rs", "gateway/src/website.rs"];
+    let resolves = |path: &&PathBuf| {
+        let text = fs::read_to_string(path).unwrap();
+        path.starts_with(root().join("gateway/src"))
+            && (text.contains("bucket_by_name") || text.contains("BucketNameRow"))
+    };
+    assert_eq!(files(".rs").iter().filter(resolves).map(|path| shown(path)).collect::<Vec<_>>(), allowed);
+}
+
+#[test]
 fn every_crate_has_a_readme() {
     for manifest in files("Cargo.toml") {
         let readme = manifest.with_file_name("README.md");

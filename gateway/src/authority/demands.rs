@@ -3,6 +3,10 @@
 
 use cairn_machine::rows::acl::Permission;
 
+use super::facts::Facts;
+use super::lists;
+use crate::sent::{self, text};
+
 /// What must be granted where no policy decides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
@@ -12,6 +16,10 @@ pub enum Need {
     Bucket(Permission),
     /// This right to the object.
     Object(Permission),
+    /// To be the owner of the bucket, or to have the right to write to it and to be the initiator of the upload.
+    UploadWriter,
+    /// To be the owner of the bucket or the initiator of the upload.
+    Initiator,
     /// To be the owner of the bucket.
     Owner,
 }
@@ -29,7 +37,7 @@ pub struct Demand {
     pub object: bool,
 }
 
-use Need::{Bucket, Object, Owner, Signature};
+use Need::{Bucket, Initiator, Object, Owner, Signature, UploadWriter};
 use Permission::{Read, ReadAcl, Write, WriteAcl};
 
 const fn bucket(action: &'static str, need: Need) -> Demand {
@@ -61,6 +69,9 @@ pub const PUT_OBJECT_ACL: Demand = versioned("PutObjectAcl", "PutObjectVersionAc
 
 /// To tag an object.
 pub const PUT_OBJECT_TAGS: Demand = versioned("PutObjectTagging", "PutObjectVersionTagging", Owner);
+
+/// To read an object's tags.
+pub const GET_OBJECT_TAGS: Demand = versioned("GetObjectTagging", "GetObjectVersionTagging", Owner);
 
 /// To retain an object.
 pub const PUT_RETENTION: Demand = object("PutObjectRetention", Owner);
@@ -132,20 +143,16 @@ pub fn of(operation: &str) -> Option<Demand> {
         "DeleteBucketMetricsConfiguration" => bucket("PutMetricsConfiguration", Owner),
         "GetObjectLockConfiguration" => bucket("GetBucketObjectLockConfiguration", Owner),
         "PutObjectLockConfiguration" => bucket("PutBucketObjectLockConfiguration", Owner),
-        "PutObject"
-        | "CopyObject"
-        | "CreateMultipartUpload"
-        | "UploadPart"
-        | "UploadPartCopy"
-        | "CompleteMultipartUpload" => PUT,
-        "AbortMultipartUpload" => object("AbortMultipartUpload", Bucket(Write)),
-        "ListParts" => object("ListMultipartUploadParts", Bucket(Write)),
+        "PutObject" | "CopyObject" | "CreateMultipartUpload" => PUT,
+        "UploadPart" | "UploadPartCopy" | "CompleteMultipartUpload" => Demand { need: UploadWriter, ..PUT },
+        "AbortMultipartUpload" => object("AbortMultipartUpload", Initiator),
+        "ListParts" => object("ListMultipartUploadParts", Initiator),
         "DeleteObject" | "DeleteObjects" => DELETE,
         "GetObject" | "HeadObject" => GET,
         "GetObjectAttributes" => versioned("GetObjectAttributes", "GetObjectVersionAttributes", Object(Read)),
         "GetObjectAcl" => versioned("GetObjectAcl", "GetObjectVersionAcl", Object(ReadAcl)),
         "PutObjectAcl" => PUT_OBJECT_ACL,
-        "GetObjectTagging" => versioned("GetObjectTagging", "GetObjectVersionTagging", Owner),
+        "GetObjectTagging" => GET_OBJECT_TAGS,
         "ListObjectAnnotations" => object("ListObjectAnnotations", Owner),
         "PutObjectTagging" => PUT_OBJECT_TAGS,
         "DeleteObjectTagging" => versioned("DeleteObjectTagging", "DeleteObjectVersionTagging", Owner),
@@ -155,6 +162,34 @@ pub fn of(operation: &str) -> Option<Demand> {
         "PutObjectLegalHold" => PUT_HOLD,
         _ => return None,
     })
+}
+
+/// Conditions of writes that compare with the existing object.
+const IF_MATCH: &[&str] = &["if-match", "x-amz-if-match-last-modified-time", "x-amz-if-match-size"];
+
+/// What a request's headers require in addition to the operation's own demand.
+pub fn implied(demand: &Demand, facts: &Facts<'_>) -> Vec<Demand> {
+    let headers = facts.headers;
+    let writes = demand.action == PUT.action;
+    let tags = facts.copied_tags.as_ref().map_or(sent::has(headers, "x-amz-tagging"), |tags| !tags.is_empty());
+    let conditional = IF_MATCH.iter().any(|name| sent::has(headers, name));
+    let bypass = text(headers, "x-amz-bypass-governance-retention");
+    let implied = [
+        // The right to write includes setting the new object's ACL and tags, unless a policy denies that.
+        (writes && lists::is_in_headers(headers), Demand { need: demand.need, ..PUT_OBJECT_ACL }),
+        (writes && tags, Demand { need: demand.need, ..PUT_OBJECT_TAGS }),
+        (writes && sent::has(headers, "x-amz-object-lock-mode"), PUT_RETENTION),
+        (writes && sent::has(headers, "x-amz-object-lock-legal-hold"), PUT_HOLD),
+        // The result of a condition reveals something about the existing object.
+        (conditional && (writes || *demand == DELETE), GET),
+        (bypass.is_some_and(|value| value.eq_ignore_ascii_case("true")), BYPASS),
+    ];
+    implied.into_iter().filter_map(|(applies, demand)| applies.then_some(demand)).collect()
+}
+
+/// Whether an operation with a request body changes an object that must already exist.
+pub fn amends_object(operation: &str) -> bool {
+    matches!(operation, "PutObjectAcl" | "PutObjectTagging" | "PutObjectRetention" | "PutObjectLegalHold")
 }
 
 /// Actions that a bucket's owner is never denied: nobody locks the only one out who could open again.

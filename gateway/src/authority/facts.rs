@@ -39,6 +39,10 @@ pub struct Facts<'r> {
     pub tags: Option<Vec<(String, String)>>,
     /// What is listed, where it is not the request that says so.
     pub listed: Option<String>,
+    /// The version id that is being authorized. For a copy's source and for DeleteObjects it is not in the query.
+    pub version: Option<String>,
+    /// The tags that a copy takes over from its source, in place of `x-amz-tagging`.
+    pub copied_tags: Option<tags::Tags>,
 }
 
 /// The headers that conditions may ask for, as `s3:` and their name.
@@ -95,10 +99,34 @@ pub fn is_of_object(key: &str) -> bool {
     key.to_ascii_lowercase().starts_with("s3:existingobjecttag/")
 }
 
-impl Facts<'_> {
-    /// The same with what is known of the object.
-    pub fn of_object(&self, attributes: Option<&Attributes>) -> Self {
-        Self { tags: attributes.map(|attributes| attributes.tags.clone().unwrap_or_default()), ..self.clone() }
+impl<'r> Facts<'r> {
+    /// The facts that follow from the request alone.
+    pub fn new(
+        operation: &'r str,
+        uri: &'r Uri,
+        headers: &'r HeaderMap,
+        identity: &'r Identity,
+        peer: Option<Peer>,
+        now: WallTime,
+    ) -> Self {
+        Self {
+            operation,
+            uri,
+            headers,
+            identity,
+            peer,
+            now,
+            tags: None,
+            listed: None,
+            version: None,
+            copied_tags: None,
+        }
+    }
+
+    /// Adds the version id and the attributes of the object that is being authorized.
+    pub fn of_object(&self, version: Option<&str>, attributes: Option<&Attributes>) -> Self {
+        let tags = attributes.map(|attributes| attributes.tags.clone().unwrap_or_default());
+        Self { tags, version: version.map(str::to_owned), ..self.clone() }
     }
 
     /// The same as if the request listed what begins with this key: what such a listing would show is no secret.
@@ -119,7 +147,7 @@ impl Facts<'_> {
             ("aws", "currenttime" | "epochtime") => one(Some((self.now.as_millis() / 1000).to_string())),
             ("aws", "userid") => one(self.identity.id().map(str::to_owned)),
             ("aws", known) if OF_SERVICES.contains(&known) => Fact::Absent,
-            ("s3", "versionid") => self.parameter("versionId"),
+            ("s3", "versionid") => one(self.version.clone()),
             ("s3", "requestobjecttagkeys") => {
                 self.requested_tags(|tags| tags.into_iter().map(|(name, _)| name).collect())
             }
@@ -155,6 +183,9 @@ impl Facts<'_> {
     fn requested_tags(&self, values: impl FnOnce(tags::Tags) -> Vec<String>) -> Fact {
         if self.operation == "PutObjectTagging" {
             return Fact::Unknown;
+        }
+        if let Some(copied) = &self.copied_tags {
+            return some(values(copied.clone()));
         }
         let Some(sent) = self.headers.get("x-amz-tagging") else { return Fact::Absent };
         match sent.to_str().ok().and_then(|text| tags::of_header(text).ok()) {

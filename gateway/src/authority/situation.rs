@@ -1,19 +1,22 @@
 //! Everything about a bucket that decides who may do what, in one view of the rows.
 
-use cairn_core::{BucketId, ObjectKey, VersionId};
-use cairn_machine::operation::VersionChoice;
+use cairn_core::BucketId;
 use cairn_machine::row::Row;
 use cairn_machine::rows::acl::{Acl, Grant, Grantee, Permission};
 use cairn_machine::rows::bucket::BucketRow;
 use cairn_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind, Ownership, PublicAccessBlock};
 use cairn_machine::rows::object::Attributes;
+use cairn_machine::rows::upload::UploadId;
 use cairn_metadata::{View, query};
 
+use super::decision::ObjectInputs;
 use super::demands::{self, Demand, Need};
 use super::facts::Facts;
 use super::policy::{Effect, Policy};
 use super::{Identity, is_user_id, lists};
 use crate::fault::Fault;
+use crate::multipart::ANONYMOUS;
+use crate::names;
 
 /// What is known of a bucket.
 #[derive(Debug)]
@@ -38,11 +41,9 @@ pub struct Wanted<'a> {
     pub key: &'a str,
     /// Its version, if one is named.
     pub version: Option<&'a str>,
+    /// Its multipart upload, if one is named.
+    pub upload: Option<&'a str>,
 }
-
-/// The version that was judged. What is read afterwards must be the same.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Judged(pub VersionId);
 
 fn config(view: &View, id: BucketId, kind: ConfigKind) -> Result<Option<BucketConfig>, Fault> {
     Ok(BucketConfigRow::get(view, &(id, kind))?.map(|row| row.config))
@@ -77,62 +78,76 @@ impl Situation {
         Ok(Self { view, id, name, owner, acl, policy, block, ownership })
     }
 
-    fn object(&self, wanted: Wanted<'_>) -> Result<Option<(Attributes, VersionId)>, Fault> {
-        let Ok(key) = ObjectKey::new(wanted.key.to_owned()) else { return Ok(None) };
-        let choice = match wanted.version {
-            None => VersionChoice::Newest,
-            Some("null") => VersionChoice::Null,
-            Some(id) => match id.parse() {
-                Ok(version) => VersionChoice::Exactly(version),
-                Err(_) => return Ok(None),
-            },
+    /// The attributes of a version. `None` for a delete marker, and if the key or version id is malformed.
+    pub(super) fn object(&self, wanted: Wanted<'_>) -> Result<Option<Attributes>, Fault> {
+        let (Ok(key), Ok(choice)) = (names::key(wanted.key.to_owned()), names::version(wanted.version)) else {
+            return Ok(None);
         };
         let row = query::version(&self.view, self.id, &key, choice)?;
-        Ok(row.and_then(|row| row.object().map(|(attributes, _)| (attributes.clone(), row.version))))
+        Ok(row.and_then(|row| row.object().map(|(attributes, _)| attributes.clone())))
     }
 
-    /// Whether a demand is met. The version is given where its own list or tags decided.
-    pub fn allows(
-        &self,
-        identity: &Identity,
-        demand: &Demand,
-        wanted: Option<Wanted<'_>>,
-        facts: &Facts<'_>,
-    ) -> Result<(bool, Option<Judged>), Fault> {
-        if identity.is_root() {
-            return Ok((true, None));
+    /// Who initiated an upload. `None` if there is no such upload.
+    fn initiator(&self, wanted: Option<Wanted<'_>>) -> Result<Option<String>, Fault> {
+        let parse = |wanted: Wanted<'_>| Some((names::key(wanted.key.to_owned()).ok()?, wanted.upload?.parse().ok()?));
+        let Some((key, upload)) = wanted.and_then(parse) else { return Ok(None) };
+        Ok(query::upload(&self.view, self.id, &key, UploadId(upload))?.map(|row| row.initiator))
+    }
+
+    /// Which attributes of the existing object are read to decide a demand.
+    pub(super) fn object_inputs(&self, demand: &Demand) -> ObjectInputs {
+        if demand.object && self.policy.as_ref().is_some_and(Policy::asks_for_tags) {
+            ObjectInputs::AclAndTags
+        } else if matches!(demand.need, Need::Object(_)) {
+            ObjectInputs::Acl
+        } else {
+            ObjectInputs::None
         }
+    }
+
+    /// Whether a demand is met for a caller who is not root. For an absent object, `true` only permits reporting its absence.
+    pub(super) fn allows(&self, demand: &Demand, wanted: Option<Wanted<'_>>, facts: &Facts<'_>) -> Result<bool, Fault> {
+        let identity = facts.identity;
         let about = wanted.filter(|_| demand.object);
-        let looks = matches!(demand.need, Need::Object(_)) || self.policy.as_ref().is_some_and(Policy::asks_for_tags);
-        let object = match about.filter(|_| looks) {
+        let object = match about.filter(|_| self.object_inputs(demand) != ObjectInputs::None) {
             Some(wanted) => self.object(wanted)?,
             None => None,
         };
-        let attributes = object.as_ref().map(|(attributes, _)| attributes);
-        let judged = object.as_ref().map(|(_, version)| Judged(*version));
-        let action = match about.and_then(|wanted| wanted.version) {
+        let (attributes, version) = (object.as_ref(), about.and_then(|wanted| wanted.version));
+        let action = match version {
             Some(_) => demand.of_version,
             None => demand.action,
         };
         let mine = identity.id() == Some(self.owner.as_str());
-        let effect = self.effect(identity, action, about, &facts.of_object(attributes));
+        let effect = self.effect(identity, action, about, &facts.of_object(version, attributes));
         if effect == Effect::Deny && !(mine && demands::is_for_owner_always(action)) {
-            return Ok((false, None));
+            return Ok(false);
         }
         if let (Need::Object(_), Some(_), None) = (demand.need, about, attributes) {
             // Whether there is such an object is for whoever may list it to know: policies may narrow what is listed by
             // its prefix, and the longest prefix that shows an object is its key.
             let facts = about.map(|wanted| facts.of_listing(wanted.key));
             let facts = facts.expect("an object that was looked for has a key");
-            return Ok((self.allows(identity, &demands::LIST, None, &facts)?.0, None));
+            return self.allows(&demands::LIST, None, &facts);
         }
         let restricted = self.block.restrict && self.policy.as_ref().is_some_and(Policy::is_public);
         if effect == Effect::Allow && (mine || !restricted) {
-            return Ok((true, judged));
+            return Ok(true);
         }
         let granted = match demand.need {
             Need::Signature => identity.id().is_some(),
             Need::Owner => mine,
+            // A WRITE grant can add a delete marker, but it cannot destroy a version.
+            Need::Bucket(_) if action == demands::DELETE.of_version => mine,
+            Need::UploadWriter | Need::Initiator if mine => true,
+            Need::UploadWriter | Need::Initiator => {
+                let initiator = self.initiator(about)?;
+                // A writer may learn that an upload does not exist.
+                let own = initiator.as_deref().is_none_or(|initiator| initiator == identity.id().unwrap_or(ANONYMOUS));
+                let signed_initiator = own && initiator.is_some() && identity.id().is_some();
+                (demand.need == Need::Initiator && signed_initiator)
+                    || (own && self.grants(self.acl.as_ref(), identity, Permission::Write))
+            }
             Need::Bucket(permission) => mine || self.grants(self.acl.as_ref(), identity, permission),
             Need::Object(permission) => {
                 let acl = attributes.and_then(|attributes| attributes.acl.as_ref());
@@ -144,7 +159,7 @@ impl Situation {
                 }
             }
         };
-        Ok((granted, judged))
+        Ok(granted)
     }
 
     /// The bucket's list.

@@ -1,19 +1,15 @@
 //! Cross-origin rules of a bucket: put, told, taken away. What they do stands in [`crate::cors`].
 
-use cairn_machine::Outcome;
-use cairn_machine::operation::Operation;
-use cairn_machine::row::Row;
-use cairn_machine::rows::config::{BucketConfig, BucketConfigRow, CONFIG_BYTES_MAX, ConfigKind};
+use cairn_machine::rows::config::{BucketConfig, CONFIG_BYTES_MAX, ConfigKind};
 use cairn_machine::rows::cors::{CORS_RULES_MAX, CorsRule};
-use cairn_metadata::query;
 use http::{HeaderName, HeaderValue};
 use s3s::dto::{CORSRule, GetBucketCorsOutput, PutBucketCorsInput};
 use s3s::{S3Result, s3_error};
 
+use crate::authority::authorized::Authorized;
+use crate::authority::decision::Decision;
 use crate::fault::Fault;
-use crate::front::Core;
 use crate::names;
-use crate::outcome::unexpected;
 
 /// The methods that a rule may name.
 const METHODS: &[&str] = &["GET", "PUT", "POST", "DELETE", "HEAD"];
@@ -22,11 +18,8 @@ const METHODS: &[&str] = &["GET", "PUT", "POST", "DELETE", "HEAD"];
 const ID_BYTES_MAX: usize = 255;
 
 /// Says which rules a bucket has.
-pub async fn get(core: &Core, bucket: &str) -> Result<GetBucketCorsOutput, Fault> {
-    let name = names::bucket(bucket).map_err(|_| Fault::NoSuchBucket)?;
-    let view = core.stripes.client.read().await?;
-    let (id, _) = query::bucket_by_name(&view, &name)?.ok_or(Fault::NoSuchBucket)?;
-    match BucketConfigRow::get(&view, &(id, ConfigKind::Cors))?.map(|row| row.config) {
+pub fn get(decision: &Decision) -> Result<GetBucketCorsOutput, Fault> {
+    match decision.config(ConfigKind::Cors)? {
         Some(BucketConfig::Cors(rules)) => {
             Ok(GetBucketCorsOutput { cors_rules: Some(rules.into_iter().map(shown).collect()) })
         }
@@ -35,7 +28,7 @@ pub async fn get(core: &Core, bucket: &str) -> Result<GetBucketCorsOutput, Fault
 }
 
 /// Gives a bucket these rules and no others.
-pub async fn put(core: &Core, input: PutBucketCorsInput) -> Result<(), Fault> {
+pub async fn put(mut authorized: Authorized, input: PutBucketCorsInput) -> Result<(), Fault> {
     let rules = input.cors_configuration.cors_rules;
     if rules.is_empty() || rules.len() > CORS_RULES_MAX {
         return Err(s3_error!(MalformedXML).into());
@@ -44,21 +37,7 @@ pub async fn put(core: &Core, input: PutBucketCorsInput) -> Result<(), Fault> {
     if rules.iter().map(CorsRule::weight).sum::<usize>() > CONFIG_BYTES_MAX - 64 {
         return Err(s3_error!(InvalidRequest, "The CORS configuration has more than 64 KiB.").into());
     }
-    let id = core.bucket(&input.bucket).await?;
-    done(core.propose(Operation::PutBucketConfig { id, config: BucketConfig::Cors(rules) }).await?)
-}
-
-/// Takes all rules away. That there are none is no error.
-pub async fn delete(core: &Core, bucket: &str) -> Result<(), Fault> {
-    let id = core.bucket(bucket).await?;
-    done(core.propose(Operation::RemoveBucketConfig { id, kind: ConfigKind::Cors }).await?)
-}
-
-fn done(outcome: Outcome) -> Result<(), Fault> {
-    match outcome {
-        Outcome::Done => Ok(()),
-        other => Err(unexpected("cross-origin rules", &other)),
-    }
+    authorized.put_config(BucketConfig::Cors(rules)).await
 }
 
 fn shown(rule: CorsRule) -> CORSRule {

@@ -1,11 +1,7 @@
 //! How new objects of a bucket are encrypted, unless their request says another way.
 
-use cairn_machine::Outcome;
-use cairn_machine::operation::Operation;
-use cairn_machine::row::Row;
-use cairn_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
+use cairn_machine::rows::config::{BucketConfig, ConfigKind};
 use cairn_machine::rows::encryption::{DefaultEncryption, KeyHolder};
-use cairn_metadata::query;
 use s3s::dto::{
     GetBucketEncryptionOutput, PutBucketEncryptionInput, ServerSideEncryption, ServerSideEncryptionByDefault,
     ServerSideEncryptionConfiguration, ServerSideEncryptionRule,
@@ -13,18 +9,15 @@ use s3s::dto::{
 use s3s::{S3ErrorCode, S3Result, s3_error};
 
 use super::unconfigured;
+use crate::authority::authorized::Authorized;
+use crate::authority::decision::Decision;
 use crate::encryption::asked::{AES256, KMS};
 use crate::fault::Fault;
 use crate::front::Core;
-use crate::names;
-use crate::outcome::unexpected;
 
 /// Says how.
-pub async fn get(core: &Core, bucket: &str) -> Result<GetBucketEncryptionOutput, Fault> {
-    let name = names::bucket(bucket).map_err(|_| Fault::NoSuchBucket)?;
-    let view = core.stripes.client.read().await?;
-    let (id, _) = query::bucket_by_name(&view, &name)?.ok_or(Fault::NoSuchBucket)?;
-    match BucketConfigRow::get(&view, &(id, ConfigKind::Encryption))?.map(|row| row.config) {
+pub fn get(decision: &Decision) -> Result<GetBucketEncryptionOutput, Fault> {
+    match decision.config(ConfigKind::Encryption)? {
         Some(BucketConfig::Encryption(encryption)) => Ok(GetBucketEncryptionOutput {
             server_side_encryption_configuration: Some(ServerSideEncryptionConfiguration {
                 rules: vec![shown(encryption)],
@@ -39,18 +32,11 @@ pub async fn get(core: &Core, bucket: &str) -> Result<GetBucketEncryptionOutput,
 }
 
 /// Has them encrypted like this from now on.
-pub async fn put(core: &Core, input: PutBucketEncryptionInput) -> Result<(), Fault> {
+pub async fn put(core: &Core, mut authorized: Authorized, input: PutBucketEncryptionInput) -> Result<(), Fault> {
     let encryption = understood(input.server_side_encryption_configuration)?;
     // Whether there is a key of that name is seen by whoever puts something, as on AWS. Without any nobody could.
     core.data_keys.first()?;
-    let id = core.bucket(&input.bucket).await?;
-    done(core.propose(Operation::PutBucketConfig { id, config: BucketConfig::Encryption(encryption) }).await?)
-}
-
-/// Leaves it to their requests.
-pub async fn delete(core: &Core, bucket: &str) -> Result<(), Fault> {
-    let id = core.bucket(bucket).await?;
-    done(core.propose(Operation::RemoveBucketConfig { id, kind: ConfigKind::Encryption }).await?)
+    authorized.put_config(BucketConfig::Encryption(encryption)).await
 }
 
 fn understood(sent: ServerSideEncryptionConfiguration) -> S3Result<DefaultEncryption> {
@@ -91,13 +77,6 @@ fn shown(DefaultEncryption { holder, key, bucket_key }: DefaultEncryption) -> Se
         }),
         blocked_encryption_types: None,
         bucket_key_enabled: Some(bucket_key),
-    }
-}
-
-fn done(outcome: Outcome) -> Result<(), Fault> {
-    match outcome {
-        Outcome::Done => Ok(()),
-        other => Err(unexpected("how a bucket encrypts", &other)),
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use cairn_core::{BucketId, ObjectKey, VersionId, WallTime};
-use cairn_machine::operation::{Operation, VersionChoice};
+use cairn_machine::operation::VersionChoice;
 use cairn_machine::row::Row;
 use cairn_machine::rows::config::{BucketConfig, BucketConfigRow, CONFIG_BYTES_MAX, ConfigKind};
 use cairn_machine::rows::lifecycle::{
@@ -12,7 +12,7 @@ use cairn_machine::rows::lifecycle::{
     newest_goes, upload_goes,
 };
 use cairn_machine::rows::object::Attributes;
-use cairn_machine::{Outcome, RowError, RowSource};
+use cairn_machine::{RowError, RowSource};
 use cairn_metadata::query;
 use s3s::dto::{
     AbortIncompleteMultipartUpload, ExpirationStatus, GetBucketLifecycleConfigurationOutput, LifecycleExpiration,
@@ -23,10 +23,11 @@ use s3s::dto::{
 use s3s::{S3Result, s3_error};
 
 use super::url_encoding;
+use crate::authority::authorized::Authorized;
+use crate::authority::decision::Decision;
 use crate::fault::Fault;
 use crate::front::Core;
 use crate::names;
-use crate::outcome::unexpected;
 
 /// The longest name of a rule: what S3 allows.
 const ID_CHARS_MAX: usize = 255;
@@ -34,11 +35,8 @@ const ID_CHARS_MAX: usize = 255;
 const DAY_MILLIS: u64 = 24 * 3600 * 1000;
 
 /// Says which rules a bucket has.
-pub async fn get(core: &Core, bucket: &str) -> Result<GetBucketLifecycleConfigurationOutput, Fault> {
-    let name = names::bucket(bucket).map_err(|_| Fault::NoSuchBucket)?;
-    let view = core.stripes.client.read().await?;
-    let (id, _) = query::bucket_by_name(&view, &name)?.ok_or(Fault::NoSuchBucket)?;
-    let rules = rules(&view, id)?;
+pub fn get(decision: &Decision) -> Result<GetBucketLifecycleConfigurationOutput, Fault> {
+    let rules = rules(decision.view(), decision.bucket())?;
     if rules.is_empty() {
         return Err(s3_error!(NoSuchLifecycleConfiguration, "The lifecycle configuration does not exist").into());
     }
@@ -50,7 +48,7 @@ pub async fn get(core: &Core, bucket: &str) -> Result<GetBucketLifecycleConfigur
 
 /// Gives a bucket these rules and no others.
 pub async fn put(
-    core: &Core,
+    mut authorized: Authorized,
     input: PutBucketLifecycleConfigurationInput,
 ) -> Result<PutBucketLifecycleConfigurationOutput, Fault> {
     let sent = input.lifecycle_configuration.map(|configuration| configuration.rules).unwrap_or_default();
@@ -59,31 +57,19 @@ pub async fn put(
     }
     let mut rules = sent.into_iter().map(understood).collect::<S3Result<Vec<_>>>()?;
     name_all(&mut rules)?;
-    let id = core.bucket(&input.bucket).await?;
     if rules.iter().map(LifecycleRule::weight).sum::<usize>() > CONFIG_BYTES_MAX - 64 {
         return Err(s3_error!(InvalidRequest, "The lifecycle configuration has more than 64 KiB.").into());
     }
-    done(core.propose(Operation::PutBucketConfig { id, config: BucketConfig::Lifecycle(rules) }).await?)?;
+    authorized.put_config(BucketConfig::Lifecycle(rules)).await?;
     Ok(PutBucketLifecycleConfigurationOutput { transition_default_minimum_object_size: Some(default_minimum()) })
 }
 
 /// Takes all rules away. That there are none is no error.
-pub async fn delete(core: &Core, bucket: &str) -> Result<(), Fault> {
-    let name = names::bucket(bucket).map_err(|_| Fault::NoSuchBucket)?;
-    let view = core.stripes.client.read().await?;
-    let (id, _) = query::bucket_by_name(&view, &name)?.ok_or(Fault::NoSuchBucket)?;
-    if rules(&view, id)?.is_empty() {
+pub async fn delete(mut authorized: Authorized) -> Result<(), Fault> {
+    if authorized.peek().await?.config(ConfigKind::Lifecycle)?.is_none() {
         return Ok(());
     }
-    drop(view);
-    done(core.propose(Operation::RemoveBucketConfig { id, kind: ConfigKind::Lifecycle }).await?)
-}
-
-fn done(outcome: Outcome) -> Result<(), Fault> {
-    match outcome {
-        Outcome::Done => Ok(()),
-        other => Err(unexpected("lifecycle rules", &other)),
-    }
+    authorized.remove_config(ConfigKind::Lifecycle).await
 }
 
 /// Nothing is ever moved to another storage class, so AWS's own default is as true as anything.

@@ -14,6 +14,7 @@ use s3s::{S3Result, s3_error};
 use self::document::{Document, Listed};
 use super::{token, url_encoding};
 use crate::answer::Written;
+use crate::authority::decision::Decision;
 use crate::authority::lists;
 use crate::digest;
 use crate::fault::Fault;
@@ -26,7 +27,6 @@ const PAGE_MAX: usize = 1000;
 
 /// What both requests ask for.
 struct Asked<'a> {
-    bucket: &'a str,
     prefix: &'a str,
     delimiter: Option<&'a str>,
     start: Option<ListStart>,
@@ -54,13 +54,11 @@ pub fn owner_by(acl: Option<&Acl>, of_bucket: &Owner) -> Owner {
 }
 
 impl Asked<'_> {
-    async fn page(self, core: &Core) -> Result<Page, Fault> {
-        let name = names::bucket(self.bucket).map_err(|_| Fault::NoSuchBucket)?;
-        let view = core.stripes.client.read().await?;
-        let (bucket, row) = query::bucket_by_name(&view, &name)?.ok_or(Fault::NoSuchBucket)?;
+    fn page(self, core: &Core, decision: &Decision) -> Result<Page, Fault> {
+        let (view, bucket) = (decision.view().clone(), decision.bucket());
         let ListPage { entries, next } = query::list(&view, &self.request(bucket))?;
         let url = self.url || !entries.iter().all(|entry| names::fits_xml(name_of(entry)));
-        Ok(Page { url, entries, next, view, owner: self.owner.then(|| core.owner_of(&row)) })
+        Ok(Page { url, entries, next, view, owner: self.owner.then(|| core.owner_of(&decision.target().row)) })
     }
 
     fn request(&self, bucket: BucketId) -> ListRequest<'_> {
@@ -176,13 +174,13 @@ fn last_shown(start: &ListStart) -> &str {
 }
 
 /// Answers ListObjects.
-pub async fn list(core: &Core, input: ListObjectsInput) -> Result<Written, Fault> {
+pub fn list(core: &Core, decision: &Decision, input: ListObjectsInput) -> Result<Written, Fault> {
     let (prefix, delimiter) = (input.prefix.as_deref().unwrap_or_default(), given(input.delimiter.as_deref()));
     let sent = [input.prefix.as_deref(), input.delimiter.as_deref(), input.marker.as_deref()];
     let (url, max_keys) = (is_encoded(input.encoding_type.as_ref(), &sent)?, page_size(input.max_keys)?);
     let start = given(input.marker.as_deref()).map(|marker| behind(marker, prefix, delimiter));
-    let asked = Asked { bucket: &input.bucket, prefix, delimiter, start, max_keys, url, owner: true };
-    let page = asked.page(core).await?;
+    let asked = Asked { prefix, delimiter, start, max_keys, url, owner: true };
+    let page = asked.page(core, decision)?;
     let mut document = Document::begin(page.entries.len(), page.url);
     document.text("Name", Some(&input.bucket));
     document.key("Prefix", Some(prefix));
@@ -198,7 +196,7 @@ pub async fn list(core: &Core, input: ListObjectsInput) -> Result<Written, Fault
 }
 
 /// Answers ListObjectsV2.
-pub async fn list_v2(core: &Core, input: ListObjectsV2Input) -> Result<Written, Fault> {
+pub fn list_v2(core: &Core, decision: &Decision, input: ListObjectsV2Input) -> Result<Written, Fault> {
     let (prefix, delimiter) = (input.prefix.as_deref().unwrap_or_default(), given(input.delimiter.as_deref()));
     let sent = [input.prefix.as_deref(), input.delimiter.as_deref(), input.start_after.as_deref()];
     let (url, max_keys) = (is_encoded(input.encoding_type.as_ref(), &sent)?, page_size(input.max_keys)?);
@@ -208,8 +206,8 @@ pub async fn list_v2(core: &Core, input: ListObjectsV2Input) -> Result<Written, 
         (None, None) => None,
     };
     let owner = input.fetch_owner.unwrap_or(false);
-    let asked = Asked { bucket: &input.bucket, prefix, delimiter, start, max_keys, url, owner };
-    let page = asked.page(core).await?;
+    let asked = Asked { prefix, delimiter, start, max_keys, url, owner };
+    let page = asked.page(core, decision)?;
     let mut document = Document::begin(page.entries.len(), page.url);
     document.text("Name", Some(&input.bucket));
     document.key("Prefix", Some(prefix));

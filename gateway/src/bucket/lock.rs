@@ -1,6 +1,5 @@
 //! Whether the versions of a bucket can be locked, and what holds for those that bring no retention.
 
-use cairn_machine::Outcome;
 use cairn_machine::operation::Operation;
 use cairn_machine::rows::lock::{BucketLock, DefaultRetention, Period};
 use s3s::dto::{
@@ -9,16 +8,14 @@ use s3s::dto::{
 };
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 
+use crate::authority::authorized::Authorized;
+use crate::authority::decision::Decision;
 use crate::fault::Fault;
-use crate::front::Core;
-use crate::names;
 use crate::object::lock::{mode_named, mode_shown};
-use crate::outcome::unexpected;
 
 /// Says what holds.
-pub async fn get(core: &Core, bucket: &str) -> Result<GetObjectLockConfigurationOutput, Fault> {
-    let name = names::bucket(bucket).map_err(|_| Fault::NoSuchBucket)?;
-    let (_, row) = core.bucket_row(&name).await?;
+pub fn get(decision: &Decision) -> Result<GetObjectLockConfigurationOutput, Fault> {
+    let row = &decision.target().row;
     let lock = row.lock.ok_or_else(|| {
         s3_error!(ObjectLockConfigurationNotFoundError, "Object Lock configuration does not exist for this bucket")
     })?;
@@ -26,16 +23,12 @@ pub async fn get(core: &Core, bucket: &str) -> Result<GetObjectLockConfiguration
 }
 
 /// Lets versions be locked from now on, or changes what holds for new ones.
-pub async fn put(core: &Core, input: PutObjectLockConfigurationInput) -> Result<(), Fault> {
+pub async fn put(mut authorized: Authorized, input: PutObjectLockConfigurationInput) -> Result<(), Fault> {
     if input.token.is_some() {
         return Err(s3_error!(NotImplemented, "The header x-amz-bucket-object-lock-token is not implemented.").into());
     }
-    let id = core.bucket(&input.bucket).await?;
     let lock = wanted(input.object_lock_configuration)?;
-    match core.propose(Operation::LockBucket { id, lock }).await? {
-        Outcome::Done => Ok(()),
-        other => Err(unexpected("a bucket's lock", &other)),
-    }
+    authorized.change_bucket(|decision| Ok(Operation::LockBucket { id: decision.bucket(), lock })).await
 }
 
 fn shown(lock: &BucketLock) -> ObjectLockConfiguration {

@@ -1,20 +1,16 @@
 //! Who owns what others put into a bucket, and so whether lists mean anything there.
 
-use cairn_machine::Outcome;
 use cairn_machine::operation::Operation;
-use cairn_machine::row::Row;
-use cairn_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind, Ownership};
-use cairn_metadata::query;
+use cairn_machine::rows::config::{BucketConfig, ConfigKind, Ownership};
 use s3s::dto::{
     GetBucketOwnershipControlsOutput, ObjectOwnership, OwnershipControls, OwnershipControlsRule,
     PutBucketOwnershipControlsInput,
 };
 use s3s::{S3Result, s3_error};
 
+use crate::authority::authorized::Authorized;
+use crate::authority::decision::Decision;
 use crate::fault::Fault;
-use crate::front::Core;
-use crate::names;
-use crate::outcome::unexpected;
 
 /// What a client names.
 pub fn named(name: &str) -> S3Result<Ownership> {
@@ -27,11 +23,8 @@ pub fn named(name: &str) -> S3Result<Ownership> {
 }
 
 /// Says who.
-pub async fn get(core: &Core, bucket: &str) -> Result<GetBucketOwnershipControlsOutput, Fault> {
-    let name = names::bucket(bucket).map_err(|_| Fault::NoSuchBucket)?;
-    let view = core.stripes.client.read().await?;
-    let (id, _) = query::bucket_by_name(&view, &name)?.ok_or(Fault::NoSuchBucket)?;
-    let ownership = match BucketConfigRow::get(&view, &(id, ConfigKind::Ownership))?.map(|row| row.config) {
+pub fn get(decision: &Decision) -> Result<GetBucketOwnershipControlsOutput, Fault> {
+    let ownership = match decision.config(ConfigKind::Ownership)? {
         Some(BucketConfig::Ownership(ownership)) => ownership,
         _ => {
             let message = "The bucket ownership controls were not found";
@@ -48,30 +41,20 @@ pub async fn get(core: &Core, bucket: &str) -> Result<GetBucketOwnershipControls
 }
 
 /// Says who from now on.
-pub async fn put(core: &Core, input: PutBucketOwnershipControlsInput) -> Result<(), Fault> {
+pub async fn put(mut authorized: Authorized, input: PutBucketOwnershipControlsInput) -> Result<(), Fault> {
     let [rule] = input.ownership_controls.rules.as_slice() else { return Err(s3_error!(MalformedXML).into()) };
     let ownership = named(rule.object_ownership.as_str()).map_err(|_| s3_error!(MalformedXML))?;
-    let (id, situation) = core.situation(&input.bucket).await?;
-    let granted = situation.acl().is_some_and(|acl| !acl.grants.iter().all(|grant| situation.is_owners(grant)));
-    if ownership == Ownership::OwnerEnforced && granted {
-        return Err(s3_error!(
-            InvalidBucketAclWithObjectOwnership,
-            "Bucket cannot have ACLs set with ObjectOwnership's BucketOwnerEnforced setting"
-        )
-        .into());
-    }
-    done(core.propose(Operation::PutBucketConfig { id, config: BucketConfig::Ownership(ownership) }).await?)
-}
-
-/// Leaves it open again: whoever puts an object owns it.
-pub async fn delete(core: &Core, bucket: &str) -> Result<(), Fault> {
-    let id = core.bucket(bucket).await?;
-    done(core.propose(Operation::RemoveBucketConfig { id, kind: ConfigKind::Ownership }).await?)
-}
-
-fn done(outcome: Outcome) -> Result<(), Fault> {
-    match outcome {
-        Outcome::Done => Ok(()),
-        other => Err(unexpected("who owns what is in a bucket", &other)),
-    }
+    let change = |decision: &Decision| {
+        let situation = decision.situation()?;
+        let granted = situation.acl().is_some_and(|acl| !acl.grants.iter().all(|grant| situation.is_owners(grant)));
+        if ownership == Ownership::OwnerEnforced && granted {
+            return Err(s3_error!(
+                InvalidBucketAclWithObjectOwnership,
+                "Bucket cannot have ACLs set with ObjectOwnership's BucketOwnerEnforced setting"
+            )
+            .into());
+        }
+        Ok(Operation::PutBucketConfig { id: decision.bucket(), config: BucketConfig::Ownership(ownership) })
+    };
+    authorized.change_bucket(change).await
 }

@@ -1,41 +1,28 @@
 //! Policies of buckets: put, told, taken away, and whether they let the public in. What they say to a request stands in
 //! [`crate::authority::policy`].
 
-use cairn_machine::Outcome;
 use cairn_machine::operation::Operation;
-use cairn_machine::row::Row;
-use cairn_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
-use cairn_metadata::query;
+use cairn_machine::rows::config::{BucketConfig, ConfigKind};
 use s3s::dto::{GetBucketPolicyOutput, GetBucketPolicyStatusOutput, PolicyStatus, PutBucketPolicyInput};
 use s3s::s3_error;
 
+use crate::authority::authorized::Authorized;
+use crate::authority::decision::Decision;
 use crate::authority::lists;
 use crate::authority::policy::Policy;
 use crate::fault::Fault;
-use crate::front::Core;
-use crate::names;
-use crate::outcome::unexpected;
-
-async fn document(core: &Core, bucket: &str) -> Result<Option<String>, Fault> {
-    let name = names::bucket(bucket).map_err(|_| Fault::NoSuchBucket)?;
-    let view = core.stripes.client.read().await?;
-    let (id, _) = query::bucket_by_name(&view, &name)?.ok_or(Fault::NoSuchBucket)?;
-    match BucketConfigRow::get(&view, &(id, ConfigKind::Policy))?.map(|row| row.config) {
-        Some(BucketConfig::Policy(document)) => Ok(Some(document)),
-        _ => Ok(None),
-    }
-}
 
 /// Tells the policy as it was sent.
-pub async fn get(core: &Core, bucket: &str) -> Result<GetBucketPolicyOutput, Fault> {
-    let policy = document(core, bucket).await?;
-    let policy = policy.ok_or_else(|| s3_error!(NoSuchBucketPolicy, "The bucket policy does not exist"))?;
+pub fn get(decision: &Decision) -> Result<GetBucketPolicyOutput, Fault> {
+    let Some(BucketConfig::Policy(policy)) = decision.config(ConfigKind::Policy)? else {
+        return Err(s3_error!(NoSuchBucketPolicy, "The bucket policy does not exist").into());
+    };
     Ok(GetBucketPolicyOutput { policy: Some(policy) })
 }
 
 /// Says whether the public may do anything here, by the policy or by the bucket's list.
-pub async fn status(core: &Core, bucket: &str) -> Result<GetBucketPolicyStatusOutput, Fault> {
-    let (_, situation) = core.situation(bucket).await?;
+pub fn status(decision: &Decision) -> Result<GetBucketPolicyStatusOutput, Fault> {
+    let situation = decision.situation()?;
     let by_list = situation.lists_count()
         && !situation.block.ignore_acls
         && situation.acl().is_some_and(|acl| lists::is_public(&acl.grants));
@@ -44,24 +31,13 @@ pub async fn status(core: &Core, bucket: &str) -> Result<GetBucketPolicyStatusOu
 }
 
 /// Gives a bucket this policy and no other.
-pub async fn put(core: &Core, input: PutBucketPolicyInput) -> Result<(), Fault> {
-    let (id, situation) = core.situation(&input.bucket).await?;
-    let policy = Policy::parse(&input.policy, &input.bucket)?;
-    if situation.block.block_policy && policy.is_public() {
-        return Err(s3_error!(AccessDenied, "Public policies are blocked.").into());
-    }
-    done(core.propose(Operation::PutBucketConfig { id, config: BucketConfig::Policy(input.policy) }).await?)
-}
-
-/// Takes the policy away. That there is none is no error.
-pub async fn delete(core: &Core, bucket: &str) -> Result<(), Fault> {
-    let id = core.bucket(bucket).await?;
-    done(core.propose(Operation::RemoveBucketConfig { id, kind: ConfigKind::Policy }).await?)
-}
-
-fn done(outcome: Outcome) -> Result<(), Fault> {
-    match outcome {
-        Outcome::Done => Ok(()),
-        other => Err(unexpected("the policy of a bucket", &other)),
-    }
+pub async fn put(mut authorized: Authorized, input: PutBucketPolicyInput) -> Result<(), Fault> {
+    let change = |decision: &Decision| {
+        let policy = Policy::parse(&input.policy, decision.target().row.name.as_str())?;
+        if decision.situation()?.block.block_policy && policy.is_public() {
+            return Err(s3_error!(AccessDenied, "Public policies are blocked.").into());
+        }
+        Ok(Operation::PutBucketConfig { id: decision.bucket(), config: BucketConfig::Policy(input.policy.clone()) })
+    };
+    authorized.change_bucket(change).await
 }

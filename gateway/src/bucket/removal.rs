@@ -1,41 +1,40 @@
 //! Removing a bucket. One that has nothing but unfinished uploads goes, and they with it, as in S3: they are aborted in
 //! steps, and then the bucket is removed if it is still empty.
 
-use cairn_core::BucketId;
 use cairn_machine::operation::Operation;
 use cairn_machine::row::Row;
-use cairn_machine::rows::bucket::{BucketLedgerRow, BucketRow, Versioning};
+use cairn_machine::rows::bucket::{BucketLedgerRow, Versioning};
 use cairn_machine::{Outcome, Refusal};
 use cairn_metadata::query::{self, UploadsEntry, UploadsRequest};
-use s3s::{S3ErrorCode, s3_error};
+use s3s::s3_error;
 
+use crate::authority::authorized::Authorized;
+use crate::authority::decision::Decision;
 use crate::fault::Fault;
 use crate::front::Core;
 use crate::outcome::unexpected;
 
-/// How many uploads are aborted at once: with the longest keys a fraction of what a proposal may have.
-const ABORTED_AT_ONCE: usize = 256;
+/// How many uploads are aborted at once. With the longest keys and guards they fill about 60 % of a proposal.
+const ABORTED_AT_ONCE: usize = 512;
 
 /// How often that is done for one request. Whoever has begun more uploads than that, or goes on beginning them, hears that
 /// the bucket is not empty, and asks again.
-const ROUNDS_MAX: usize = 256;
+const ROUNDS_MAX: usize = 48;
 
 /// Removes a bucket without versions.
-pub async fn delete(core: &Core, name: &str) -> Result<(), Fault> {
-    let id = core.bucket(name).await?;
+pub async fn delete(core: &Core, mut authorized: Authorized) -> Result<(), Fault> {
     for _ in 0..ROUNDS_MAX {
-        match core.propose(Operation::DeleteBucket { id }).await {
-            Ok(Outcome::Done) => return Ok(()),
-            Ok(other) => return Err(unexpected("a bucket's end", &other)),
-            Err(Fault::Request(error)) if *error.code() == S3ErrorCode::BucketNotEmpty => {}
-            Err(fault) => return Err(fault),
+        match authorized.propose(|decision| Ok(Operation::DeleteBucket { id: decision.bucket() })).await? {
+            Outcome::Done => return Ok(()),
+            Outcome::Refused(Refusal::BucketNotEmpty) => {}
+            Outcome::Refused(refusal) => return Err(Fault::of_refusal(refusal)),
+            other => return Err(unexpected("a bucket's end", &other)),
         }
-        if !abort_some(core, id).await? {
+        if !abort_some(core, authorized.peek().await?).await? {
             break;
         }
     }
-    let view = core.stripes.client.read().await?;
-    match BucketRow::get(&view, &id)?.ok_or(Fault::NoSuchBucket)?.versioning {
+    match authorized.decide().await?.target().row.versioning {
         Versioning::Off => Err(s3_error!(BucketNotEmpty).into()),
         // A bucket that lists no object may have versions and markers: people wonder.
         Versioning::Enabled | Versioning::Suspended => Err(s3_error!(
@@ -47,20 +46,21 @@ pub async fn delete(core: &Core, name: &str) -> Result<(), Fault> {
 }
 
 /// Aborts some uploads of a bucket that has nothing else; false where it has, or where there are none.
-async fn abort_some(core: &Core, bucket: BucketId) -> Result<bool, Fault> {
-    let view = core.stripes.client.read().await?;
-    let versions = BucketLedgerRow::get(&view, &bucket)?.ok_or(Fault::NoSuchBucket)?.versions;
+async fn abort_some(core: &Core, decision: &Decision) -> Result<bool, Fault> {
+    let (view, bucket, guard) = (decision.view(), decision.bucket(), decision.guard()?);
+    let versions = BucketLedgerRow::get(view, &bucket)?.ok_or(Fault::NoSuchBucket)?.versions;
     if versions > 0 {
         return Ok(false);
     }
     let request = UploadsRequest { bucket, prefix: "", delimiter: None, start_after: None, limit: ABORTED_AT_ONCE };
-    let page = query::list_uploads(&view, &request)?;
-    drop(view);
+    let page = query::list_uploads(view, &request)?;
     let aborts: Vec<_> = page
         .entries
         .into_iter()
         .filter_map(|entry| match entry {
-            UploadsEntry::Upload { key, upload, .. } => Some(Operation::AbortUpload { bucket, key, upload }),
+            UploadsEntry::Upload { key, upload, .. } => {
+                Some(guard.clone().protect(Operation::AbortUpload { bucket, key, upload }))
+            }
             UploadsEntry::CommonPrefix(_) => None,
         })
         .collect();
@@ -68,7 +68,7 @@ async fn abort_some(core: &Core, bucket: BucketId) -> Result<bool, Fault> {
     for outcome in core.stripes.client.propose(aborts).await? {
         match outcome {
             // One that is gone by now was completed, or aborted by somebody else.
-            Outcome::Done | Outcome::Refused(Refusal::NoSuchUpload) => {}
+            Outcome::Done | Outcome::Refused(Refusal::NoSuchUpload | Refusal::AuthorizationChanged) => {}
             Outcome::Refused(refusal) => return Err(Fault::of_refusal(refusal)),
             other => return Err(unexpected("the end of an upload", &other)),
         }

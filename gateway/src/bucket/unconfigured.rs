@@ -11,10 +11,7 @@
 use http::StatusCode;
 use s3s::{S3Error, S3ErrorCode};
 
-use crate::fault::Fault;
-use crate::front::Core;
 use crate::guard::{BodyKind, OperationShape};
-use crate::names;
 
 /// Calls a macro with every line: the operation, its parameters, its body, its method, its input and output, its answer.
 macro_rules! table {
@@ -95,14 +92,13 @@ macro_rules! methods {
     ($($name:literal $query:tt $body:expr, $method:ident($input:ident) -> $output:ident = $answer:expr;)*) => { $(
         fn $method<'front, 'answer>(
             &'front self,
-            request: S3Request<$input>,
+            _: S3Request<$input>,
         ) -> core::pin::Pin<Box<dyn Future<Output = S3Result<S3Response<$output>>> + Send + 'answer>>
         where
             'front: 'answer,
             Self: 'answer,
         {
             Box::pin(async move {
-                self.0.must_exist(&request.input.bucket).await?;
                 let answer: S3Result<$output> = $answer;
                 Ok(S3Response::new(answer?))
             })
@@ -133,12 +129,4 @@ pub(crate) fn not_found(code: S3ErrorCode, message: &'static str) -> S3Error {
     let mut error = S3Error::with_message(code, message);
     error.set_status_code(StatusCode::NOT_FOUND);
     error
-}
-
-impl Core {
-    /// Whether there is such a bucket now.
-    pub async fn must_exist(&self, bucket: &str) -> Result<(), Fault> {
-        let name = names::bucket(bucket).map_err(|_| Fault::NoSuchBucket)?;
-        self.bucket_row(&name).await.map(|_| ())
-    }
 }

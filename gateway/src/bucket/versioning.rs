@@ -8,24 +8,23 @@ use s3s::dto::{
 };
 use s3s::{S3Result, s3_error};
 
+use crate::authority::authorized::Authorized;
+use crate::authority::decision::Decision;
 use crate::fault::Fault;
-use crate::front::Core;
-use crate::names;
 use crate::outcome::unexpected;
 
 /// Switches versions on, or suspends them.
-pub async fn put(core: &Core, input: PutBucketVersioningInput) -> Result<(), Fault> {
+pub async fn put(mut authorized: Authorized, input: PutBucketVersioningInput) -> Result<(), Fault> {
     let versioning = wanted(&input.versioning_configuration)?;
-    let id = core.bucket(&input.bucket).await?;
-    match core.stripes.client.propose(vec![Operation::SetVersioning { id, versioning }]).await?.pop() {
-        Some(Outcome::Done) => Ok(()),
-        Some(Outcome::Refused(Refusal::VersioningRequired)) => Err(s3_error!(
+    match authorized.propose(|decision| Ok(Operation::SetVersioning { id: decision.bucket(), versioning })).await? {
+        Outcome::Done => Ok(()),
+        Outcome::Refused(Refusal::VersioningRequired) => Err(s3_error!(
             InvalidBucketState,
             "An Object Lock configuration is present on this bucket, so the versioning state cannot be changed."
         )
         .into()),
-        Some(Outcome::Refused(refusal)) => Err(Fault::of_refusal(refusal)),
-        other => Err(unexpected("versioning", &other.expect("each operation has one outcome"))),
+        Outcome::Refused(refusal) => Err(Fault::of_refusal(refusal)),
+        other => Err(unexpected("versioning", &other)),
     }
 }
 
@@ -43,9 +42,8 @@ fn wanted(configuration: &VersioningConfiguration) -> S3Result<Versioning> {
 }
 
 /// Says whether versions are kept; says nothing where they never were.
-pub async fn get(core: &Core, bucket: &str) -> Result<GetBucketVersioningOutput, Fault> {
-    let name = names::bucket(bucket).map_err(|_| Fault::NoSuchBucket)?;
-    let (_, row) = core.bucket_row(&name).await?;
+pub fn get(decision: &Decision) -> Result<GetBucketVersioningOutput, Fault> {
+    let row = &decision.target().row;
     let status = match row.versioning {
         Versioning::Off => None,
         Versioning::Enabled => Some(BucketVersioningStatus::ENABLED),

@@ -11,6 +11,7 @@ use s3s::dto::{
 use s3s::s3_error;
 
 use super::listing::{self, encoded, given, some};
+use crate::authority::decision::Decision;
 use crate::fault::Fault;
 use crate::front::Core;
 use crate::names;
@@ -20,19 +21,21 @@ use crate::object::storage_class;
 const NEWER_THAN_ANY: VersionId = VersionId { index: LogIndex(u64::MAX), ordinal: u16::MAX };
 
 /// Answers ListObjectVersions.
-pub async fn list(core: &Core, input: ListObjectVersionsInput) -> Result<ListObjectVersionsOutput, Fault> {
+pub fn list(
+    core: &Core,
+    decision: &Decision,
+    input: ListObjectVersionsInput,
+) -> Result<ListObjectVersionsOutput, Fault> {
     let (prefix, delimiter) = (input.prefix.as_deref().unwrap_or_default(), given(input.delimiter.as_deref()));
     let sent = [input.prefix.as_deref(), input.delimiter.as_deref(), input.key_marker.as_deref()];
     let url = listing::is_encoded(input.encoding_type.as_ref(), &sent)?;
     let limit = listing::page_size(input.max_keys)?;
-    let name = names::bucket(&input.bucket).map_err(|_| Fault::NoSuchBucket)?;
-    let view = core.stripes.client.read().await?;
-    let (bucket, of_bucket) = query::bucket_by_name(&view, &name)?.ok_or(Fault::NoSuchBucket)?;
+    let (view, bucket) = (decision.view(), decision.bucket());
     let marker = Marker { key: given(input.key_marker.as_deref()), version: input.version_id_marker.as_deref() };
-    let start_after = marker.start(&view, bucket, prefix, delimiter)?;
-    let page = query::list_versions(&view, &VersionRequest { bucket, prefix, delimiter, start_after, limit })?;
+    let start_after = marker.start(view, bucket, prefix, delimiter)?;
+    let page = query::list_versions(view, &VersionRequest { bucket, prefix, delimiter, start_after, limit })?;
     let url = url || !page.entries.iter().all(|entry| names::fits_xml(name_of(entry)));
-    let mut output = shown(&core.owner_of(&of_bucket), &view, page, url)?;
+    let mut output = shown(&core.owner_of(&decision.target().row), view, page, url)?;
     output.prefix = Some(encoded(prefix, url));
     output.delimiter = delimiter.map(|delimiter| encoded(delimiter, url));
     output.key_marker = Some(encoded(input.key_marker.as_deref().unwrap_or_default(), url));

@@ -1,11 +1,7 @@
 //! What a bucket is as a website: put, told, taken away. Served by [`crate::website`].
 
-use cairn_machine::Outcome;
-use cairn_machine::operation::Operation;
-use cairn_machine::row::Row;
-use cairn_machine::rows::config::{BucketConfig, BucketConfigRow, CONFIG_BYTES_MAX, ConfigKind};
+use cairn_machine::rows::config::{BucketConfig, CONFIG_BYTES_MAX, ConfigKind};
 use cairn_machine::rows::website::{Elsewhere, ROUTING_RULES_MAX, RoutingRule, Website};
-use cairn_metadata::{Client, query};
 use http::HeaderValue;
 use http::uri::Authority;
 use s3s::dto::{
@@ -14,21 +10,10 @@ use s3s::dto::{
 };
 use s3s::{S3Error, S3Result, s3_error};
 
+use crate::authority::authorized::Authorized;
+use crate::authority::decision::Decision;
 use crate::fault::Fault;
-use crate::front::Core;
 use crate::names;
-use crate::outcome::unexpected;
-
-/// What a bucket is as a website, if it is one.
-pub async fn find(client: &Client, bucket: &str) -> Result<Option<Website>, Fault> {
-    let name = names::bucket(bucket).map_err(|_| Fault::NoSuchBucket)?;
-    let view = client.read().await?;
-    let (id, _) = query::bucket_by_name(&view, &name)?.ok_or(Fault::NoSuchBucket)?;
-    match BucketConfigRow::get(&view, &(id, ConfigKind::Website))?.map(|row| row.config) {
-        Some(BucketConfig::Website(website)) => Ok(Some(website)),
-        _ => Ok(None),
-    }
-}
 
 /// What is said of a bucket that is none.
 pub fn no_website() -> S3Error {
@@ -36,37 +21,30 @@ pub fn no_website() -> S3Error {
 }
 
 /// Says what it is.
-pub async fn get(core: &Core, bucket: &str) -> Result<GetBucketWebsiteOutput, Fault> {
-    let website = find(&core.stripes.client, bucket).await?.ok_or_else(no_website)?;
+pub fn get(decision: &Decision) -> Result<GetBucketWebsiteOutput, Fault> {
+    let Some(BucketConfig::Website(website)) = decision.config(ConfigKind::Website)? else {
+        return Err(no_website().into());
+    };
     let WebsiteConfiguration { error_document, index_document, redirect_all_requests_to, routing_rules } =
         shown(website);
     Ok(GetBucketWebsiteOutput { error_document, index_document, redirect_all_requests_to, routing_rules })
 }
 
 /// Makes it one.
-pub async fn put(core: &Core, input: PutBucketWebsiteInput) -> Result<(), Fault> {
+pub async fn put(mut authorized: Authorized, input: PutBucketWebsiteInput) -> Result<(), Fault> {
     let website = understood(input.website_configuration)?;
     if website.weight() > CONFIG_BYTES_MAX - 64 {
         return Err(s3_error!(InvalidRequest, "The website configuration has more than 64 KiB.").into());
     }
-    let id = core.bucket(&input.bucket).await?;
-    done(core.propose(Operation::PutBucketConfig { id, config: BucketConfig::Website(website) }).await?)
+    authorized.put_config(BucketConfig::Website(website)).await
 }
 
 /// It is none any more. That it was none is no error.
-pub async fn delete(core: &Core, bucket: &str) -> Result<(), Fault> {
-    if find(&core.stripes.client, bucket).await?.is_none() {
+pub async fn delete(mut authorized: Authorized) -> Result<(), Fault> {
+    if authorized.peek().await?.config(ConfigKind::Website)?.is_none() {
         return Ok(());
     }
-    let id = core.bucket(bucket).await?;
-    done(core.propose(Operation::RemoveBucketConfig { id, kind: ConfigKind::Website }).await?)
-}
-
-fn done(outcome: Outcome) -> Result<(), Fault> {
-    match outcome {
-        Outcome::Done => Ok(()),
-        other => Err(unexpected("a website", &other)),
-    }
+    authorized.remove_config(ConfigKind::Website).await
 }
 
 fn understood(sent: WebsiteConfiguration) -> S3Result<Website> {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use cairn_core::VersionId;
 use cairn_core::units::{MANIFEST_PAGE_PARTS_MAX, MIB, OBJECT_BYTES_MAX, PARTS_MAX};
-use cairn_machine::operation::{ChosenPart, Conditions, Operation};
+use cairn_machine::operation::{ChosenPart, Conditions, Guard, Operation};
 use cairn_machine::rows::encryption::Encryption;
 use cairn_machine::rows::object::{Attributes, Checksum, ChecksumKind, Etag, ObjectRow};
 use cairn_machine::rows::upload::UploadRow;
@@ -30,8 +30,9 @@ use s3s::dto::{
 };
 use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
-use super::{Named, checksum, no_such_upload, upload_id};
+use super::{Named, checksum, named, no_such_upload};
 use crate::access::scheme;
+use crate::authority::authorized::Authorized;
 use crate::bucket::url_encoding;
 use crate::encryption::asked::{CustomerKey, OF_CUSTOMER, judge_repeated};
 use crate::encryption::said::{Said, headers_of_customer};
@@ -110,7 +111,6 @@ fn invalid_part() -> S3Error {
 struct Completion {
     bucket: String,
     named: String,
-    upload: String,
     parts: Vec<Asked>,
     conditions: Conditions,
     size: Option<u64>,
@@ -131,6 +131,7 @@ struct Judged {
 /// Completes an upload.
 pub async fn complete(
     core: &Arc<Core>,
+    authorized: Authorized,
     request: S3Request<CompleteMultipartUploadInput>,
 ) -> Result<S3Response<CompleteMultipartUploadOutput>, Fault> {
     let S3Request { input, headers, extensions, .. } = request;
@@ -139,7 +140,7 @@ pub async fn complete(
     let of_customer = completion.customer.as_ref().map(headers_of_customer).unwrap_or_default();
     let core = Arc::clone(core);
     // A task of its own: a client that vanishes now must not leave it undecided.
-    let completed = tokio::spawn(carried(async move { completion.carry_out(&core).await }));
+    let completed = tokio::spawn(carried(async move { completion.carry_out(&core, authorized).await }));
     let output = completed.await.map_err(|error| Fault::Unknown(error.to_string()))??;
     Ok(S3Response::with_headers(output, of_customer))
 }
@@ -163,36 +164,34 @@ impl Completion {
             headers,
             bucket: input.bucket,
             named: input.key,
-            upload: input.upload_id,
         })
     }
 
-    async fn carry_out(&self, core: &Core) -> Result<CompleteMultipartUploadOutput, Fault> {
+    async fn carry_out(&self, core: &Core, mut authorized: Authorized) -> Result<CompleteMultipartUploadOutput, Fault> {
         for _ in 0..ATTEMPTS_MAX {
-            match self.attempt(core).await {
+            match self.attempt(core, &mut authorized).await {
                 // Somebody else was faster, with the upload or with one of its parts: what that means, the rows say now.
-                Err(Fault::Refused(Refusal::PartChanged { .. } | Refusal::NoSuchUpload)) => {}
+                Err(Fault::Refused(
+                    Refusal::PartChanged { .. } | Refusal::NoSuchUpload | Refusal::AuthorizationChanged,
+                )) => {}
                 completed => return completed,
             }
         }
         Err(Fault::Busy)
     }
 
-    async fn attempt(&self, core: &Core) -> Result<CompleteMultipartUploadOutput, Fault> {
-        let name = names::bucket(&self.bucket).map_err(|_| Fault::NoSuchBucket)?;
-        let key = names::key(self.named.clone())?;
-        let view = core.stripes.client.read().await?;
-        let (bucket, _) = query::bucket_by_name(&view, &name)?.ok_or(Fault::NoSuchBucket)?;
-        let named = Named { bucket, key, upload: upload_id(&self.upload)? };
-        let Some(row) = query::upload(&view, bucket, &named.key, named.upload)? else {
-            return self.completed_before(&view, &named);
+    async fn attempt(&self, core: &Core, authorized: &mut Authorized) -> Result<CompleteMultipartUploadOutput, Fault> {
+        let decision = authorized.decide().await?;
+        let (view, bucket, named, guard) = (decision.view(), decision.bucket(), named(&decision)?, decision.guard()?);
+        let Some(row) = query::upload(view, bucket, &named.key, named.upload)? else {
+            return self.completed_before(view, &named);
         };
         self.judge_encryption(core, &row)?;
-        let judged = self.judge(&view, &named, &row)?;
-        drop(view);
+        let judged = self.judge(view, &named, &row)?;
+        drop(decision);
         let (etag, checksum) = (judged.etag, judged.checksum.clone());
         let key = named.key.clone();
-        match self.commit(core, named, judged).await? {
+        match self.commit(core, guard, named, judged).await? {
             Outcome::Put { version, null, .. } => Ok(CompleteMultipartUploadOutput {
                 expiration: core.expiration_of_new(bucket, &key, version).await,
                 ..self.output((version, null), &etag, checksum.as_ref(), row.encryption.as_ref())
@@ -297,7 +296,7 @@ impl Completion {
     }
 
     /// Fills a manifest with the parts and makes it the object.
-    async fn commit(&self, core: &Core, named: Named, judged: Judged) -> Result<Outcome, Fault> {
+    async fn commit(&self, core: &Core, guard: Guard, named: Named, judged: Judged) -> Result<Outcome, Fault> {
         let client = &core.stripes.client;
         let mut manifest = PendingManifest::begin(client);
         let mut pages = judged.chosen.chunks(MANIFEST_PAGE_PARTS_MAX);
@@ -307,7 +306,7 @@ impl Completion {
             let last = pages.len() == 0;
             if last {
                 let Named { bucket, key, upload } = named.clone();
-                operations.push(Operation::CompleteUpload {
+                operations.push(guard.clone().protect(Operation::CompleteUpload {
                     bucket,
                     key,
                     upload,
@@ -316,7 +315,7 @@ impl Completion {
                     checksum: judged.checksum.clone(),
                     conditions: self.conditions.clone(),
                     session: manifest.session(),
-                });
+                }));
             }
             let outcome = last_or_first_refusal(client.propose(operations).await?);
             match outcome {

@@ -5,8 +5,9 @@ use cairn_machine::operation::Operation;
 use http::HeaderMap;
 use s3s::dto::{ChecksumAlgorithm, ChecksumType, CreateMultipartUploadInput, CreateMultipartUploadOutput};
 
-use super::checksum;
-use crate::authority::Identity;
+use super::{ANONYMOUS, checksum};
+use crate::authority::authorized::Authorized;
+use crate::authority::decision::Decision;
 use crate::encryption::SealedKey;
 use crate::encryption::said::SaysEncryption;
 use crate::fault::Fault;
@@ -16,47 +17,43 @@ use crate::object::attributes::Described;
 use crate::object::{lock, storage_class};
 use crate::outcome::unexpected;
 
-/// Who began an upload that nobody signed.
-const ANONYMOUS: &str = "anonymous";
-
 /// Begins an upload.
 pub async fn create(
     core: &Core,
+    mut authorized: Authorized,
     mut input: CreateMultipartUploadInput,
-    identity: &Identity,
     headers: &HeaderMap,
 ) -> Result<CreateMultipartUploadOutput, Fault> {
-    let bucket = core.bucket(&input.bucket).await?;
+    let decision = authorized.peek().await?;
+    let (bucket, key) = (decision.bucket(), decision.target().key()?);
     let algorithm = input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str);
     let checksum = checksum::asked(algorithm, input.checksum_type.as_ref().map(ChecksumType::as_str))?;
     let mut described = Described::take(&mut input)?;
     lock::judge_future(described.lock.as_ref(), core.clock.wall())?;
-    let profile = storage_class::choose(&core.stripes.client.read_stale(), bucket, &mut described)?;
+    let profile = storage_class::choose(decision.view(), bucket, &mut described)?;
     let (_, encryption, said) = SealedKey::parts(core.key_of_new(bucket, headers)?);
-    let key = names::key(input.key.clone())?;
-    let acl = core.acl_of_new_object(bucket, identity, headers).await?;
-    let initiator = identity.id().unwrap_or(ANONYMOUS).to_owned();
-    let Described { headers, metadata, tags, lock, class: _ } = described;
-    let named = key.clone();
-    let operation = Operation::CreateUpload {
-        bucket,
-        key,
-        initiator,
-        profile,
-        headers,
-        metadata,
-        tags,
-        checksum,
-        lock,
-        acl,
-        encryption,
+    let create = |decision: &Decision| {
+        let Described { headers: content_headers, metadata, tags, lock, class: _ } = described.clone();
+        Ok(Operation::CreateUpload {
+            bucket,
+            key: key.clone(),
+            initiator: decision.identity().id().unwrap_or(ANONYMOUS).to_owned(),
+            profile,
+            headers: content_headers,
+            metadata,
+            tags,
+            checksum,
+            lock,
+            acl: decision.acl_of_new_object(headers)?,
+            encryption: encryption.clone(),
+        })
     };
-    let upload = match core.propose(operation).await? {
+    let upload = match authorized.commit(create).await? {
         Outcome::UploadCreated(upload) => upload,
         other => return Err(unexpected("the beginning of an upload", &other)),
     };
     let (checksum_algorithm, checksum_type) = checksum::shown(checksum);
-    let abortion = core.abortion(&core.stripes.client.read_stale(), bucket, &named, core.clock.wall())?;
+    let abortion = core.abortion(&core.stripes.client.read_stale(), bucket, &key, core.clock.wall())?;
     let (abort_date, abort_rule_id) = abortion.unzip();
     let mut output = CreateMultipartUploadOutput {
         abort_date,

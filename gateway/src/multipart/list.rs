@@ -7,6 +7,7 @@ use s3s::dto::{CommonPrefix, ListMultipartUploadsInput, ListMultipartUploadsOutp
 use s3s::s3_error;
 
 use super::{checksum, initiator, upload_id};
+use crate::authority::decision::Decision;
 use crate::bucket::listing::{self, encoded, given, some};
 use crate::fault::Fault;
 use crate::front::Core;
@@ -14,18 +15,20 @@ use crate::names;
 use crate::object::storage_class;
 
 /// Answers ListMultipartUploads.
-pub async fn list(core: &Core, input: ListMultipartUploadsInput) -> Result<ListMultipartUploadsOutput, Fault> {
+pub fn list(
+    core: &Core,
+    decision: &Decision,
+    input: ListMultipartUploadsInput,
+) -> Result<ListMultipartUploadsOutput, Fault> {
     let (prefix, delimiter) = (input.prefix.as_deref().unwrap_or_default(), given(input.delimiter.as_deref()));
     let sent = [input.prefix.as_deref(), input.delimiter.as_deref(), input.key_marker.as_deref()];
     let url = listing::is_encoded(input.encoding_type.as_ref(), &sent)?;
     let limit = listing::page_size(input.max_uploads)?;
-    let name = names::bucket(&input.bucket).map_err(|_| Fault::NoSuchBucket)?;
-    let view = core.stripes.client.read().await?;
-    let (bucket, of_bucket) = query::bucket_by_name(&view, &name)?.ok_or(Fault::NoSuchBucket)?;
+    let (view, bucket) = (decision.view(), decision.bucket());
     let start_after = start(given(input.key_marker.as_deref()), input.upload_id_marker.as_deref(), prefix, delimiter)?;
-    let page = query::list_uploads(&view, &UploadsRequest { bucket, prefix, delimiter, start_after, limit })?;
+    let page = query::list_uploads(view, &UploadsRequest { bucket, prefix, delimiter, start_after, limit })?;
     let url = url || !page.entries.iter().all(|entry| names::fits_xml(text_of(entry)));
-    let mut output = shown(&core.owner_of(&of_bucket), &view, page, url)?;
+    let mut output = shown(&core.owner_of(&decision.target().row), view, page, url)?;
     output.prefix = Some(encoded(prefix, url));
     output.delimiter = delimiter.map(|delimiter| encoded(delimiter, url));
     output.key_marker = Some(encoded(input.key_marker.as_deref().unwrap_or_default(), url));

@@ -1,7 +1,5 @@
 //! ListParts: what an upload has so far.
 
-use cairn_machine::row::Row;
-use cairn_machine::rows::bucket::BucketRow;
 use cairn_machine::rows::object::Etag;
 use cairn_machine::rows::upload::PartRow;
 use cairn_metadata::query;
@@ -9,7 +7,8 @@ use http::HeaderMap;
 use s3s::dto::{ListPartsInput, ListPartsOutput, Part};
 use s3s::s3_error;
 
-use super::{Found, checksum, find_now, initiator};
+use super::{Found, checksum, find, initiator};
+use crate::authority::decision::Decision;
 use crate::bucket::listing;
 use crate::encryption::asked::{CustomerKey, OF_CUSTOMER};
 use crate::fault::Fault;
@@ -21,7 +20,12 @@ use crate::object::storage_class;
 const PAGE_MAX: i32 = 1000;
 
 /// Answers ListParts. The customer's key need not come; one that does must be the one that the parts have.
-pub async fn list(core: &Core, input: ListPartsInput, headers: &HeaderMap) -> Result<ListPartsOutput, Fault> {
+pub fn list(
+    core: &Core,
+    decision: &Decision,
+    input: ListPartsInput,
+    headers: &HeaderMap,
+) -> Result<ListPartsOutput, Fault> {
     let max_parts = input.max_parts.unwrap_or(PAGE_MAX).min(PAGE_MAX);
     let limit = usize::try_from(max_parts)
         .map_err(|_| s3_error!(InvalidArgument, "Argument max-parts must be an integer between 0 and 2147483647"))?;
@@ -33,7 +37,7 @@ pub async fn list(core: &Core, input: ListPartsInput, headers: &HeaderMap) -> Re
         )
         .into());
     }
-    let Found { view, named, row } = find_now(core, &input.bucket, input.key.clone(), &input.upload_id).await?;
+    let (view, Found { named, row }) = (decision.view(), find(decision)?);
     if let Some(sent) = CustomerKey::of_headers(headers, &OF_CUSTOMER)? {
         core.data_keys.judge(row.encryption.as_ref(), Some(&sent))?;
     }
@@ -41,13 +45,12 @@ pub async fn list(core: &Core, input: ListPartsInput, headers: &HeaderMap) -> Re
     let behind = u16::try_from(marker).unwrap_or(u16::MAX);
     let (parts, more) = match limit {
         0 => (Vec::new(), false),
-        _ => query::upload_parts(&view, named.upload, behind, limit)?,
+        _ => query::upload_parts(view, named.upload, behind, limit)?,
     };
     let next = parts.last().map_or(0, |(number, _)| i32::from(*number));
-    let of_bucket = BucketRow::get(&view, &named.bucket)?.ok_or(Fault::NoSuchBucket)?;
-    let owner = core.owner_of(&of_bucket);
+    let owner = core.owner_of(&decision.target().row);
     let (checksum_algorithm, checksum_type) = checksum::shown(row.checksum);
-    let (abort_date, abort_rule_id) = core.abortion(&view, named.bucket, &named.key, row.initiated)?.unzip();
+    let (abort_date, abort_rule_id) = core.abortion(view, named.bucket, &named.key, row.initiated)?.unzip();
     Ok(ListPartsOutput {
         abort_date,
         abort_rule_id,
@@ -61,7 +64,7 @@ pub async fn list(core: &Core, input: ListPartsInput, headers: &HeaderMap) -> Re
         parts: Some(parts.into_iter().map(shown).collect()),
         initiator: Some(initiator(&row, &owner)),
         owner: Some(listing::owner_by(row.acl.as_ref(), &owner)),
-        storage_class: Some(storage_class::shown(&view, row.profile, &row.headers)?.into()),
+        storage_class: Some(storage_class::shown(view, row.profile, &row.headers)?.into()),
         checksum_algorithm,
         checksum_type,
         ..ListPartsOutput::default()

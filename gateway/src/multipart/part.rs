@@ -1,6 +1,7 @@
 //! UploadPart: a body that becomes a part, in place of the one with its number.
 
 use cairn_core::DataKey;
+use cairn_machine::operation::Guard;
 use cairn_machine::rows::object::Etag;
 use cairn_machine::rows::profile::ProfileId;
 use cairn_machine::rows::upload::UploadRow;
@@ -9,6 +10,7 @@ use s3s::dto::{UploadPartInput, UploadPartOutput};
 use s3s::{S3Request, s3_error};
 
 use super::{Found, Named, checksum, find};
+use crate::authority::authorized::Authorized;
 use crate::encryption::asked::{CustomerKey, OF_CUSTOMER, judge_repeated};
 use crate::encryption::said::{Said, SaysEncryption};
 use crate::fault::Fault;
@@ -20,18 +22,25 @@ use crate::object::store::{self, Stored};
 use crate::object::upload::{Upload, trailers};
 
 /// Stores a part.
-pub async fn upload(core: &Core, request: S3Request<UploadPartInput>) -> Result<UploadPartOutput, Fault> {
+pub async fn upload(
+    core: &Core,
+    mut authorized: Authorized,
+    request: S3Request<UploadPartInput>,
+) -> Result<UploadPartOutput, Fault> {
     let S3Request { mut input, headers, trailing_headers, extensions, .. } = request;
     let body = input.body.take().ok_or_else(|| s3_error!(MissingRequestBodyError))?;
     let number = part::number(input.part_number)?;
     let body = Upload::new(body, input.content_length, &headers, trailers(trailing_headers, &extensions))?;
-    let Found { named, row, .. } = find(core, &input.bucket, input.key, &input.upload_id).await?;
+    let decision = authorized.decide().await?;
+    let (Found { named, row }, guard) = (find(&decision)?, decision.guard()?);
+    drop(decision);
     let (cipher, said) = opened(core, &row, &headers)?;
     let body = match checksum::of_part(row.checksum, body.promises().named_kind())? {
         Some(kind) => body.or_kind(kind),
         None => body,
     };
-    let Stored { etag, checksum, .. } = store_as_part(core, body, named, number, (row.profile, cipher)).await?;
+    let Stored { etag, checksum, .. } =
+        store_as_part(core, (&mut authorized, guard), body, named, number, (row.profile, cipher)).await?;
     let mut output = UploadPartOutput { e_tag: Some(names::etag(&etag)), ..UploadPartOutput::default() };
     output.say_encryption(said);
     if let Some(checksum) = &checksum {
@@ -50,12 +59,13 @@ pub(super) fn opened(core: &Core, upload: &UploadRow, headers: &HeaderMap) -> Re
 /// Stores bytes, wherever they come from, as a part of an upload with this profile and data key.
 pub(super) async fn store_as_part(
     core: &Core,
+    (authorized, guard): (&mut Authorized, Guard),
     body: Upload,
     Named { bucket, key, upload }: Named,
     number: u16,
     (profile, cipher): (ProfileId, Option<DataKey>),
 ) -> Result<Stored, Fault> {
-    let to = Destination { bucket, key, profile, part: Some(number), cipher, weight: 0 };
+    let to = Destination { bucket, key, profile, part: Some(number), cipher, weight: 0, guard, acl: None };
     let purpose = move |size, etag: Etag, checksum| Purpose::Part { upload, number, size, md5: etag.md5, checksum };
-    store::store(core, body, to, purpose).await
+    store::store(core, authorized, body, to, purpose).await
 }

@@ -16,19 +16,18 @@ use std::sync::Arc;
 
 use cairn_core::units::{MANIFEST_PAGE_RANGES_MAX, PUT_BYTES_MAX, VERSION_RANGES_MAX};
 use cairn_core::{BucketId, ObjectKey, VersionId};
-use cairn_machine::operation::{ByteRange, NewContent, Operation};
+use cairn_machine::operation::{ByteRange, Guard, NewContent, Operation};
 use cairn_machine::rows::object::{Attributes, Checksum, ChecksumKind, Content, Etag};
-use cairn_machine::rows::upload::UploadRow;
 use cairn_machine::{Outcome, Refusal, RowError};
 use cairn_metadata::authorship::carried;
 use cairn_metadata::{Client, View, query};
 use futures::TryStreamExt;
-use http::HeaderMap;
 use s3s::dto::{CopyPartResult, UploadPartCopyInput, UploadPartCopyOutput};
 use s3s::{S3Request, S3Result, s3_error};
 
 use super::part::{opened, store_as_part};
 use super::{Found as Upload, Named, find};
+use crate::authority::authorized::Authorized;
 use crate::digest::{BodyHasher, Digests, KIND_DEFAULT, Promises};
 use crate::encryption::said::SaysEncryption;
 use crate::fault::Fault;
@@ -58,6 +57,7 @@ struct Copy {
 /// What a part is to be, and where its bytes are now.
 struct Part {
     to: Named,
+    guard: Guard,
     number: u16,
     /// The rows in which its source was found, which are kept meanwhile.
     view: View,
@@ -71,17 +71,20 @@ struct Part {
 }
 
 /// Makes a part of bytes that are there.
-pub async fn copy(core: &Arc<Core>, request: S3Request<UploadPartCopyInput>) -> Result<UploadPartCopyOutput, Fault> {
+pub async fn copy(
+    core: &Arc<Core>,
+    mut authorized: Authorized,
+    request: S3Request<UploadPartCopyInput>,
+) -> Result<UploadPartCopyOutput, Fault> {
     let S3Request { input, headers, .. } = request;
     let copy = Copy {
         source: Source::new(&input.copy_source, &headers)?,
         range: input.copy_source_range.as_deref().map(range_of).transpose()?,
         number: part::number(input.part_number)?,
     };
-    let Upload { named, row, .. } = find(core, &input.bucket, input.key, &input.upload_id).await?;
     for _ in 0..ATTEMPTS_MAX {
-        match copy.attempt(core, &named, &row, &headers).await {
-            Err(Fault::Refused(Refusal::Changed)) => {}
+        match copy.attempt(core, &mut authorized).await {
+            Err(Fault::Refused(Refusal::Changed | Refusal::AuthorizationChanged)) => {}
             answered => return answered,
         }
     }
@@ -105,15 +108,12 @@ fn range_of(sent: &str) -> S3Result<Range<u64>> {
 }
 
 impl Copy {
-    async fn attempt(
-        &self,
-        core: &Arc<Core>,
-        to: &Named,
-        upload: &UploadRow,
-        headers: &HeaderMap,
-    ) -> Result<UploadPartCopyOutput, Fault> {
-        let found = self.source.find(core).await?;
-        let (cipher, said) = opened(core, upload, headers)?;
+    async fn attempt(&self, core: &Arc<Core>, authorized: &mut Authorized) -> Result<UploadPartCopyOutput, Fault> {
+        let decision = authorized.decide().await?;
+        let Upload { named: to, row: upload } = find(&decision)?;
+        let (found, guard) = (self.source.find(core, &decision)?, decision.guard()?);
+        drop(decision);
+        let (cipher, said) = opened(core, &upload, authorized.headers())?;
         let of_source = self.source.cipher(core, &found)?;
         let range = self.bytes(found.attributes.size)?;
         let copy_source_version_id = found.version_id.clone();
@@ -121,10 +121,11 @@ impl Copy {
         let plain = cipher.is_none() && of_source.is_none();
         let shares = plain && anew::fits(&found.view, &found.content, range.clone(), upload.profile)?;
         let Stored { outcome, etag, checksum } = if shares {
-            self.share(core, found, range, to.clone(), kind).await?
+            self.share(core, found, range, (to, guard), kind).await?
         } else {
             let body = anew::body(core, found.readable(of_source), range, Some(kind)).await?;
-            let stored = store_as_part(core, body, to.clone(), self.number, (upload.profile, cipher)).await;
+            let stored =
+                store_as_part(core, (authorized, guard), body, to, self.number, (upload.profile, cipher)).await;
             stored.map_err(anew::not_stored)?
         };
         let modified = match outcome {
@@ -154,7 +155,7 @@ impl Copy {
         core: &Arc<Core>,
         found: Found,
         range: Range<u64>,
-        to: Named,
+        (to, guard): (Named, Guard),
         kind: ChecksumKind,
     ) -> Result<Stored, Fault> {
         let (md5, checksum) = match known(&found.attributes, &range, kind) {
@@ -163,7 +164,7 @@ impl Copy {
         };
         let (etag, kept) = (Etag { md5, parts: None }, Some(checksum.clone()));
         let Found { view, bucket, key, version, content, .. } = found;
-        let part = Part { to, number: self.number, view, bucket, key, version, content, range, md5, checksum };
+        let part = Part { to, guard, number: self.number, view, bucket, key, version, content, range, md5, checksum };
         let core = Arc::clone(core);
         // A task of its own: a client that vanishes now must not leave it undecided.
         let committed = tokio::spawn(carried(async move { part.commit(&core).await }));
@@ -238,9 +239,19 @@ impl Part {
             manifest.content()
         };
         let session = manifest.as_ref().map_or(client.session(), PendingManifest::session);
-        let Self { to: Named { bucket, key, upload }, number, md5, checksum, .. } = self;
+        let Self { to: Named { bucket, key, upload }, guard, number, md5, checksum, .. } = self;
         let checksum = Some(checksum);
-        operations.push(Operation::PutPart { bucket, key, upload, number, size, md5, checksum, content, session });
+        operations.push(guard.protect(Operation::PutPart {
+            bucket,
+            key,
+            upload,
+            number,
+            size,
+            md5,
+            checksum,
+            content,
+            session,
+        }));
         match last_or_first_refusal(client.propose(operations).await?) {
             Outcome::Refused(refusal) => Err(Fault::of_refusal(refusal)),
             outcome => {

@@ -2,14 +2,13 @@
 
 use s3s::dto::{ListObjectAnnotationsInput, ListObjectAnnotationsOutput};
 
-use super::lookup;
+use crate::authority::decision::Decision;
 use crate::fault::Fault;
-use crate::front::Core;
 
 /// Answers ListObjectAnnotations, of an object that is there.
-pub async fn list(core: &Core, input: ListObjectAnnotationsInput) -> Result<ListObjectAnnotationsOutput, Fault> {
-    let ListObjectAnnotationsInput { bucket, key, version_id, annotation_prefix, max_annotation_results, .. } = input;
-    let found = lookup::find(core, &bucket, key.clone(), version_id.as_deref()).await?;
+pub fn list(decision: &Decision, input: ListObjectAnnotationsInput) -> Result<ListObjectAnnotationsOutput, Fault> {
+    let ListObjectAnnotationsInput { bucket, key, annotation_prefix, max_annotation_results, .. } = input;
+    let found = decision.object()?;
     Ok(ListObjectAnnotationsOutput {
         annotation_count: Some(0),
         annotation_prefix,

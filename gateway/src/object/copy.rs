@@ -17,8 +17,8 @@
 //! part, and has the ETag of one.
 
 use cairn_core::units::PUT_BYTES_MAX;
-use cairn_core::{BucketId, DataKey, ObjectKey};
-use cairn_machine::operation::{Conditions, EtagCondition, NewContent, Operation};
+use cairn_core::{BucketId, DataKey};
+use cairn_machine::operation::{Conditions, EtagCondition, NewContent};
 use cairn_machine::rows::encryption::Encryption;
 use cairn_machine::rows::object::{Attributes, Checksum, ChecksumKind, ContentHeaders};
 use cairn_machine::{Outcome, Refusal};
@@ -28,12 +28,13 @@ use s3s::dto::{CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopySource, 
 use s3s::{S3Request, S3Result, s3_error};
 
 use super::attributes::Described;
-use super::lookup::{self, Found};
+use super::lookup::Found;
 use super::preconditions::{self, ReadConditions};
 use super::purpose::{Destination, Purpose};
 use super::store::{self, Stored};
 use super::{anew, lock, storage_class};
-use crate::authority::Identity;
+use crate::authority::authorized::Authorized;
+use crate::authority::decision::Decision;
 use crate::digest::{self, Running};
 use crate::encryption::SealedKey;
 use crate::encryption::asked::{CustomerKey, OF_SOURCE, Wish};
@@ -49,12 +50,10 @@ const SOURCE_BYTES_MAX: u64 = PUT_BYTES_MAX;
 /// How often the source is looked at again that changed before the copy was applied.
 const ATTEMPTS_MAX: usize = 8;
 
-/// The source of a copy, as a client names it.
+/// What a request says about the source of a copy, other than its name.
 #[derive(Debug)]
 pub struct Source {
-    bucket: String,
-    key: String,
-    version: Option<String>,
+    names_version: bool,
     conditions: ReadConditions,
     customer: Option<CustomerKey>,
 }
@@ -62,13 +61,10 @@ pub struct Source {
 impl Source {
     /// Understands `x-amz-copy-source` and the conditions that go with it.
     pub fn new(source: &CopySource, headers: &http::HeaderMap) -> S3Result<Self> {
-        let CopySource::Bucket { bucket, key, version_id } = source else {
-            return Err(s3_error!(NotImplemented, "Access points are not implemented."));
-        };
+        let names_version = matches!(source, CopySource::Bucket { version_id: Some(_), .. });
         let conditions = ReadConditions::from_headers(headers, &preconditions::OF_SOURCES);
-        let (bucket, key) = (bucket.to_string(), key.to_string());
         let customer = CustomerKey::of_headers(headers, &OF_SOURCE)?;
-        Ok(Self { bucket, key, version: version_id.as_deref().map(str::to_owned), conditions, customer })
+        Ok(Self { names_version, conditions, customer })
     }
 
     /// What its bytes are encrypted with, for whoever sent this request.
@@ -77,9 +73,8 @@ impl Source {
     }
 
     /// The version that is meant now, if its conditions hold.
-    pub async fn find(&self, core: &Core) -> Result<Found, Fault> {
-        let found = lookup::find(core, &self.bucket, self.key.clone(), self.version.as_deref()).await;
-        let found = found.map_err(|fault| match fault {
+    pub fn find(&self, core: &Core, decision: &Decision) -> Result<Found, Fault> {
+        let found = decision.source().map_err(|fault| match fault {
             Fault::DeleteMarker { named: Some(_), .. } => s3_error!(
                 InvalidRequest,
                 "The source of a copy request may not specifically refer to a delete marker by version id."
@@ -101,8 +96,6 @@ impl Source {
 /// A COPY whose request was understood.
 struct Copy {
     source: Source,
-    bucket: String,
-    key: ObjectKey,
     described: Described,
     replaces_metadata: bool,
     replaces_tags: bool,
@@ -118,13 +111,16 @@ struct Opened {
 }
 
 /// Answers CopyObject.
-pub async fn copy(core: &Core, request: S3Request<CopyObjectInput>) -> Result<CopyObjectOutput, Fault> {
-    let S3Request { input, headers, extensions, .. } = request;
-    let identity = extensions.get::<Identity>().unwrap_or(&Identity::Anonymous);
+pub async fn copy(
+    core: &Core,
+    mut authorized: Authorized,
+    request: S3Request<CopyObjectInput>,
+) -> Result<CopyObjectOutput, Fault> {
+    let S3Request { input, headers, .. } = request;
     let copy = Copy::understood(input, &headers)?;
     lock::judge_future(copy.described.lock.as_ref(), core.clock.wall())?;
     for _ in 0..ATTEMPTS_MAX {
-        match copy.attempt(core, identity, &headers).await {
+        match copy.attempt(core, &mut authorized).await {
             Err(Fault::Refused(Refusal::Changed)) => {}
             answered => return answered,
         }
@@ -151,14 +147,13 @@ impl Copy {
             checksum: checksum.transpose()?,
             encryption: Wish::of_headers(headers)?,
             conditions: preconditions::of_put(input.if_match.as_ref(), input.if_none_match.as_ref())?,
-            key: names::key(input.key)?,
-            bucket: input.bucket,
         })
     }
 
-    async fn attempt(&self, core: &Core, identity: &Identity, headers: &HeaderMap) -> Result<CopyObjectOutput, Fault> {
-        let found = self.source.find(core).await?;
-        let bucket = core.bucket(&self.bucket).await?;
+    async fn attempt(&self, core: &Core, authorized: &mut Authorized) -> Result<CopyObjectOutput, Fault> {
+        let decision = authorized.decide().await?;
+        let found = self.source.find(core, &decision)?;
+        let (bucket, key) = (decision.bucket(), decision.target().key()?);
         if found.attributes.size > SOURCE_BYTES_MAX {
             return Err(s3_error!(
                 InvalidRequest,
@@ -168,7 +163,7 @@ impl Copy {
             .into());
         }
         // Who names a version of the same key wants it to be the newest again.
-        let in_place = (found.bucket, &found.key) == (bucket, &self.key) && self.source.version.is_none();
+        let in_place = (found.bucket, &found.key) == (bucket, &key) && !self.source.names_version;
         if in_place && !self.changes_something() {
             return Err(s3_error!(
                 InvalidRequest,
@@ -178,10 +173,11 @@ impl Copy {
             .into());
         }
         let copy_source_version_id = found.version_id.clone();
-        let acl = core.acl_of_new_object(bucket, identity, headers).await?;
+        let (guard, acl) = (decision.guard()?, decision.acl_of_new_object(authorized.headers())?);
+        drop(decision);
         let source = Opened { cipher: self.source.cipher(core, &found)?, found };
         let (cipher, encryption, said) = SealedKey::parts(self.key_of_copy(core, &source, bucket)?);
-        let attributes = Attributes { acl, encryption, ..self.attributes(&source.found, bucket)? };
+        let attributes = Attributes { encryption, ..self.attributes(&source.found, bucket)? };
         // What is put in place of an object while that is copied onto itself came later, and stays: the copy looks again.
         let guarded = in_place && self.conditions.is_empty();
         let conditions = match guarded {
@@ -190,10 +186,12 @@ impl Copy {
         };
         let all = 0..attributes.size;
         let alike = source.cipher.is_some() == cipher.is_some();
+        let (profile, weight) = (attributes.profile, weight_of(&attributes));
+        let to = Destination { bucket, key: key.clone(), profile, part: None, cipher, weight, guard, acl };
         let stored = if alike && anew::fits(&source.found.view, &source.found.content, all, attributes.profile)? {
-            self.share(core, source, bucket, attributes, conditions).await
+            self.share(core, authorized, source, to, attributes, conditions).await
         } else {
-            self.write_anew(core, source, (bucket, cipher), attributes, conditions).await
+            self.write_anew(core, authorized, source, to, attributes, conditions).await
         };
         let Stored { outcome, etag, checksum } = stored.map_err(|fault| match fault {
             Fault::PreconditionFailed | Fault::NoSuchKey if guarded => Fault::Refused(Refusal::Changed),
@@ -212,7 +210,7 @@ impl Copy {
             names::copy_checksum(checksum, &mut result);
         }
         let mut output = CopyObjectOutput {
-            expiration: core.expiration_of_new(bucket, &self.key, version).await,
+            expiration: core.expiration_of_new(bucket, &key, version).await,
             copy_object_result: Some(result),
             copy_source_version_id,
             version_id: (!null).then(|| version.to_string()),
@@ -243,8 +241,9 @@ impl Copy {
     async fn share(
         &self,
         core: &Core,
+        authorized: &mut Authorized,
         source: Opened,
-        bucket: BucketId,
+        to: Destination,
         mut attributes: Attributes,
         conditions: Conditions,
     ) -> Result<Stored, Fault> {
@@ -257,37 +256,28 @@ impl Copy {
             attributes.checksum = Some(checksum_of(core, source, wanted).await?);
         }
         let (etag, checksum) = (attributes.etag, attributes.checksum.clone());
-        let operation = Operation::PutObject {
-            bucket,
-            key: self.key.clone(),
-            attributes,
-            content,
-            conditions,
-            session: core.stripes.client.session(),
-        };
-        Ok(Stored { outcome: core.propose(operation).await?, etag, checksum })
+        let purpose = Purpose::Object { attributes, conditions };
+        let outcome = store::commit(core, authorized, to, purpose, content).await?;
+        Stored { outcome, etag, checksum }.accepted()
     }
 
     /// The source's bytes, read and stored as a PUT would be.
     async fn write_anew(
         &self,
         core: &Core,
+        authorized: &mut Authorized,
         source: Opened,
-        (bucket, cipher): (BucketId, Option<DataKey>),
+        to: Destination,
         attributes: Attributes,
         conditions: Conditions,
     ) -> Result<Stored, Fault> {
         let kind = self.checksum.or(attributes.checksum.as_ref().map(|kept| kept.kind));
         let body = anew::body(core, source.found.readable(source.cipher), 0..attributes.size, kind).await?;
-        let Attributes { headers, metadata, tags, .. } = attributes.clone();
-        let weight = Described { headers, metadata, tags, class: None, lock: None }.weight();
-        let weight = weight + attributes.encryption.as_ref().map_or(0, Encryption::weight);
-        let to = Destination { bucket, key: self.key.clone(), profile: attributes.profile, part: None, cipher, weight };
         let purpose = move |size, etag, checksum| Purpose::Object {
             attributes: Attributes { size, etag, checksum, ..attributes },
             conditions,
         };
-        store::store(core, body, to, purpose).await.map_err(anew::not_stored)
+        store::store(core, authorized, body, to, purpose).await.map_err(anew::not_stored)
     }
 
     /// Whether a copy of an object onto itself would differ from it.
@@ -326,6 +316,13 @@ impl Copy {
             encryption: None,
         })
     }
+}
+
+/// About how many bytes these attributes take in the log.
+fn weight_of(attributes: &Attributes) -> usize {
+    let Attributes { headers, metadata, tags, encryption, .. } = attributes.clone();
+    let described = Described { headers, metadata, tags, class: None, lock: None };
+    described.weight() + encryption.as_ref().map_or(0, Encryption::weight)
 }
 
 fn replaces(directive: Option<&str>, what: &str) -> S3Result<bool> {

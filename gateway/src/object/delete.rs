@@ -1,7 +1,7 @@
 //! DELETE, of one object or of up to a thousand.
 
 use cairn_core::{BucketId, ObjectKey};
-use cairn_machine::operation::{Conditions, Operation, VersionChoice};
+use cairn_machine::operation::{Conditions, Guard, Operation, VersionChoice};
 use cairn_machine::rows::lock::Bypass;
 use cairn_machine::{Outcome, Refusal};
 use cairn_metadata::query;
@@ -9,14 +9,13 @@ use s3s::dto::{
     DeleteObjectInput, DeleteObjectOutput, DeleteObjectsInput, DeleteObjectsOutput, DeletedObject, Error,
     ObjectIdentifier,
 };
-use s3s::{S3Error, S3Request, s3_error};
+use s3s::{S3Error, s3_error};
 
 use super::{lock, preconditions};
-use crate::access::Peer;
 use crate::answer;
-use crate::authority::facts::Facts;
+use crate::authority::authorized::Authorized;
+use crate::authority::demands;
 use crate::authority::situation::Wanted;
-use crate::authority::{Identity, demands};
 use crate::fault::Fault;
 use crate::front::Core;
 use crate::names;
@@ -25,8 +24,8 @@ use crate::outcome::unexpected;
 /// The most keys in one request: what S3 allows.
 const KEYS_MAX: usize = 1000;
 
-/// The most bytes of keys in one proposal, well below what one may have.
-const PROPOSAL_KEY_BYTES_MAX: usize = 512 * 1024;
+/// The most bytes of keys and guards in one proposal, well below what one may have.
+const PROPOSAL_BYTES_MAX: usize = 512 * 1024;
 
 /// What a delete did, in S3's words.
 #[derive(Debug, Default)]
@@ -87,66 +86,96 @@ impl Deletion {
 }
 
 /// Deletes one object. Deleting what is not there is no error.
-pub async fn delete(core: &Core, input: DeleteObjectInput) -> Result<DeleteObjectOutput, Fault> {
-    let bucket = core.bucket(&input.bucket).await?;
-    let version = names::version(input.version_id.as_deref())?;
+pub async fn delete(
+    core: &Core,
+    mut authorized: Authorized,
+    input: DeleteObjectInput,
+) -> Result<DeleteObjectOutput, Fault> {
+    let target = authorized.peek().await?.target();
+    let (bucket, key, version) = (target.bucket, target.key()?, target.version()?);
     let modified = input.if_match_last_modified_time.as_ref();
     let conditions = preconditions::of_delete(input.if_match.as_ref(), input.if_match_size, modified)?;
-    let (key, bypass) = (names::key(input.key)?, lock::bypass(input.bypass_governance_retention));
+    let bypass = lock::bypass(input.bypass_governance_retention);
     let deletion = Deletion { bucket, key, named: input.version_id, version, conditions, bypass };
-    let outcome = core.stripes.client.propose(vec![deletion.operation()]).await?.into_iter().next();
-    let Done { version_id, marker } = deletion.done(core, outcome.expect("each operation has one outcome")).await?;
+    let outcome = authorized.propose(|_| Ok(deletion.operation())).await?;
+    let Done { version_id, marker } = deletion.done(core, outcome).await?;
     Ok(DeleteObjectOutput { delete_marker: marker.then_some(true), version_id, ..DeleteObjectOutput::default() })
 }
 
 /// Deletes many objects, each with an outcome of its own.
-pub async fn delete_many(core: &Core, request: S3Request<DeleteObjectsInput>) -> Result<DeleteObjectsOutput, Fault> {
-    let S3Request { input, uri, headers, extensions, .. } = request;
-    let identity = extensions.get::<Identity>().unwrap_or(&Identity::Anonymous);
-    let peer = extensions.get::<Peer>().copied();
-    let (operation, now) = ("DeleteObjects", core.clock.wall());
-    let facts = Facts { operation, uri: &uri, headers: &headers, identity, peer, now, tags: None, listed: None };
-    // Which keys are meant was not known when the request was judged: each is judged for itself.
-    let situation = match identity.is_root() {
-        true => None,
-        false => Some(core.situation(&input.bucket).await?.1),
-    };
-    let bypassing = input.bypass_governance_retention.unwrap_or(false);
-    let may = |object: &ObjectIdentifier| -> Result<bool, Fault> {
-        let Some(situation) = &situation else { return Ok(true) };
-        let wanted = Some(Wanted { key: &object.key, version: object.version_id.as_deref() });
-        let conditional = object.e_tag.is_some() || object.size.is_some() || object.last_modified_time.is_some();
-        Ok(situation.allows(identity, &demands::DELETE, wanted, &facts)?.0
-            && (!bypassing || situation.allows(identity, &demands::BYPASS, wanted, &facts)?.0)
-            // Whoever hears whether a condition held knows something of what is there.
-            && (!conditional || situation.allows(identity, &demands::GET, wanted, &facts)?.0))
-    };
-    let bucket = core.bucket(&input.bucket).await?;
-    let bypass = lock::bypass(Some(bypassing));
-    let listed = input.delete.objects;
-    if listed.is_empty() || listed.len() > KEYS_MAX {
+pub async fn delete_many(
+    core: &Core,
+    mut authorized: Authorized,
+    input: DeleteObjectsInput,
+) -> Result<DeleteObjectsOutput, Fault> {
+    let bypass = lock::bypass(input.bypass_governance_retention);
+    let mut pending = input.delete.objects;
+    if pending.is_empty() || pending.len() > KEYS_MAX {
         return Err(s3_error!(MalformedXML).into());
     }
     let mut report = Report { quiet: input.delete.quiet.unwrap_or(false), ..Report::default() };
-    let mut waiting = Vec::new();
-    let mut bytes = 0;
-    for object in listed {
-        match understood(&object) {
-            Err(error) => report.failed(&object, error),
-            Ok(_) if !may(&object)? => report.failed(&object, s3_error!(AccessDenied)),
-            Ok((key, version, conditions)) => {
-                if bytes + object.key.len() > PROPOSAL_KEY_BYTES_MAX {
-                    report.propose(core, std::mem::take(&mut waiting)).await?;
-                    bytes = 0;
-                }
-                bytes += object.key.len();
-                let named = object.version_id.clone();
-                waiting.push((object, Deletion { bucket, key, named, version, conditions, bypass }));
-            }
+    authorized.peek().await?;
+    // Keys whose guard was refused are authorized again in the next round.
+    while !pending.is_empty() {
+        if let Err(fault) = authorized.peek().await {
+            // Other keys may have been deleted already, so the error belongs to the remaining keys and not to the request.
+            let error = S3Error::from(fault);
+            pending.iter().for_each(|object| report.failed(object, &error));
+            break;
+        }
+        for batch in authorize_each(&mut authorized, std::mem::take(&mut pending), bypass, &mut report).await? {
+            pending.extend(report.propose(core, batch).await?);
         }
     }
-    report.propose(core, waiting).await?;
     Ok(report.output())
+}
+
+/// Deletions that fit into one proposal.
+type Batch = Vec<(ObjectIdentifier, Deletion, Guard)>;
+
+/// Authorizes each key by itself, and reports those that are malformed or denied.
+async fn authorize_each(
+    authorized: &mut Authorized,
+    objects: Vec<ObjectIdentifier>,
+    bypass: Option<Bypass>,
+    report: &mut Report,
+) -> Result<Vec<Batch>, Fault> {
+    let decision = authorized.decide().await?;
+    let (bucket, situation, facts) = (decision.bucket(), decision.situation()?, authorized.facts());
+    let (mut batches, mut batch, mut bytes) = (Vec::new(), Batch::new(), 0);
+    for object in objects {
+        let (key, version, conditions) = match understood(&object) {
+            Ok(understood) => understood,
+            Err(error) => {
+                report.failed(&object, &error);
+                continue;
+            }
+        };
+        let mut demands = vec![demands::DELETE];
+        demands.extend(bypass.map(|_| demands::BYPASS));
+        // The result of a condition reveals something about the existing object.
+        demands.extend((!conditions.is_empty()).then_some(demands::GET));
+        let wanted = Wanted { key: &object.key, version: object.version_id.as_deref(), upload: None };
+        let guard = decision.authorize_key(&situation, &demands, wanted, &facts)?;
+        if situation.policy().is_some() {
+            // A policy is evaluated for each of up to a thousand keys; other requests must not wait for all of them.
+            tokio::task::yield_now().await;
+        }
+        let Some(guard) = guard else {
+            report.failed(&object, &s3_error!(AccessDenied));
+            continue;
+        };
+        let weight = object.key.len() + guard.weight();
+        if bytes + weight > PROPOSAL_BYTES_MAX {
+            batches.push(std::mem::take(&mut batch));
+            bytes = 0;
+        }
+        bytes += weight;
+        let named = object.version_id.clone();
+        batch.push((object, Deletion { bucket, key, named, version, conditions, bypass }, guard));
+    }
+    batches.push(batch);
+    Ok(batches)
 }
 
 fn understood(object: &ObjectIdentifier) -> Result<(ObjectKey, VersionChoice, Conditions), S3Error> {
@@ -167,20 +196,20 @@ struct Report {
 }
 
 impl Report {
-    async fn propose(&mut self, core: &Core, waiting: Vec<(ObjectIdentifier, Deletion)>) -> Result<(), Fault> {
-        if waiting.is_empty() {
-            return Ok(());
-        }
-        let operations = waiting.iter().map(|(_, deletion)| deletion.operation()).collect();
+    /// Proposes a batch and records the outcomes. Returns the objects that have to be authorized again.
+    async fn propose(&mut self, core: &Core, batch: Batch) -> Result<Vec<ObjectIdentifier>, Fault> {
+        let operations = batch.iter().map(|(_, deletion, guard)| guard.clone().protect(deletion.operation())).collect();
         let outcomes = core.stripes.client.propose(operations).await?;
-        assert_eq!(outcomes.len(), waiting.len(), "each operation has one outcome");
-        for ((object, deletion), outcome) in waiting.into_iter().zip(outcomes) {
+        assert_eq!(outcomes.len(), batch.len(), "each operation has one outcome");
+        let mut stale = Vec::new();
+        for ((object, deletion, _), outcome) in batch.into_iter().zip(outcomes) {
             match deletion.done(core, outcome).await {
                 Ok(done) => self.went(object, done),
-                Err(fault) => self.failed(&object, fault.into()),
+                Err(Fault::Refused(Refusal::AuthorizationChanged)) => stale.push(object),
+                Err(fault) => self.failed(&object, &fault.into()),
             }
         }
-        Ok(())
+        Ok(stale)
     }
 
     fn went(&mut self, object: ObjectIdentifier, done: Done) {
@@ -196,11 +225,11 @@ impl Report {
         });
     }
 
-    fn failed(&mut self, object: &ObjectIdentifier, error: S3Error) {
+    fn failed(&mut self, object: &ObjectIdentifier, error: &S3Error) {
         self.errors.push(Error {
             code: Some(error.code().as_str().to_owned()),
             key: Some(names::xml_text(object.key.clone())),
-            message: answer::message(&error).map(str::to_owned),
+            message: answer::message(error).map(str::to_owned),
             version_id: object.version_id.clone().map(names::xml_text),
         });
     }

@@ -8,12 +8,12 @@ use s3s::dto::{
 };
 use s3s::{S3Request, S3Response, S3Result, header, s3_error};
 
-use super::lookup::{self, Found};
+use super::lookup::Found;
 use super::part::{self, Part};
 use super::preconditions::{self, ReadConditions};
 use super::said::{self, Said};
 use super::{range, storage_class};
-use crate::authority::situation::Judged;
+use crate::authority::decision::Decision;
 use crate::encryption;
 use crate::encryption::asked::{CustomerKey, OF_CUSTOMER};
 use crate::fault::Fault;
@@ -23,32 +23,28 @@ use crate::mended::{AsSent, Texts};
 /// What a read asks for, besides the object.
 #[derive(Debug, Clone, Copy)]
 pub struct Asked<'a> {
-    /// Which version, if not the newest.
-    pub version: Option<&'a str>,
     /// Which part.
     pub part: Option<i32>,
     /// Whether it is a GET.
     pub with_bytes: bool,
     /// As they were sent: what s3s makes of conditions and ranges is less than they say.
     pub headers: &'a HeaderMap,
-    /// The version whose own list decided that it may be read.
-    pub judged: Option<&'a Judged>,
 }
 
 /// The headers of the answer, and its bytes where they are asked for.
 pub async fn read(
     core: &Core,
-    bucket: &str,
-    key: String,
+    decision: Decision,
     asked: Asked<'_>,
 ) -> Result<(HeaderMap, Option<StreamingBlob>), Fault> {
     let customer = CustomerKey::of_headers(asked.headers, &OF_CUSTOMER)?;
     let number = asked.part.map(part::number).transpose()?;
-    let found = lookup::find(core, bucket, key, asked.version).await?;
-    still(asked.judged, &found)?;
+    let found = decision.object()?;
+    let newest = decision.target().version_id().is_none();
+    drop(decision);
     let encrypted = found.attributes.encryption.as_ref();
     core.data_keys.judge(encrypted, customer.as_ref())?;
-    let (range, mut said) = decide(core, &found, number, asked)?;
+    let (range, mut said) = decide(core, &found, newest, number, asked)?;
     said.encryption(&encryption::said::Said::of(encrypted, customer.as_ref()))?;
     if !asked.with_bytes {
         return Ok((said.0, None));
@@ -58,7 +54,13 @@ pub async fn read(
 }
 
 /// Judges the conditions, and decides which bytes of a version are meant.
-fn decide(core: &Core, found: &Found, number: Option<u16>, asked: Asked<'_>) -> Result<(Range<u64>, Said), Fault> {
+fn decide(
+    core: &Core,
+    found: &Found,
+    newest: bool,
+    number: Option<u16>,
+    asked: Asked<'_>,
+) -> Result<(Range<u64>, Said), Fault> {
     let Found { attributes, modified, .. } = found;
     let (size, etag) = (attributes.size, attributes.etag);
     ReadConditions::from_headers(asked.headers, &preconditions::OF_READS).judge(&etag, *modified, core.clock.wall())?;
@@ -90,7 +92,7 @@ fn decide(core: &Core, found: &Found, number: Option<u16>, asked: Asked<'_>) -> 
         said.checksum(checksum, whole.is_some_and(|whole| whole.parts.is_some()))?;
     }
     // As on AWS: who names a version hears nothing of it, be it the newest one.
-    if asked.version.is_none() {
+    if newest {
         let expiration = core.expiration(&found.view, found.bucket, &found.key, (attributes, *modified))?;
         said.text(header::X_AMZ_EXPIRATION, expiration.as_deref())?;
     }
@@ -101,18 +103,9 @@ fn decide(core: &Core, found: &Found, number: Option<u16>, asked: Asked<'_>) -> 
     Ok((range, said))
 }
 
-/// Where the object's own list decided who may read it, it must be the same object. One that was replaced meanwhile has
-/// another list, and whoever asks again is judged by that.
-fn still(judged: Option<&Judged>, found: &Found) -> Result<(), Fault> {
-    match judged {
-        Some(Judged(version)) if *version != found.version => Err(Fault::Busy),
-        _ => Ok(()),
-    }
-}
-
 /// [Reads](read) for s3s, which has a type for each of the two requests, with the same fields.
 macro_rules! read_for {
-    ($core:ident, $request:ident, with_bytes: $with_bytes:literal) => {{
+    ($core:ident, $decision:ident, $request:ident, with_bytes: $with_bytes:literal) => {{
         let S3Request { input, headers, extensions, .. } = $request;
         let expires = input.response_expires.map(|time| said::moment(&time, TimestampFormat::HttpDate)).transpose()?;
         let parameters = [
@@ -125,29 +118,35 @@ macro_rules! read_for {
         ];
         let chosen = chosen(parameters, extensions.get())?;
         let asked = Asked {
-            version: input.version_id.as_deref(),
             part: input.part_number,
             with_bytes: $with_bytes,
             headers: extensions.get::<AsSent>().map_or(&headers, |sent| &sent.0),
-            judged: extensions.get(),
         };
-        let (mut headers, bytes) = read($core, &input.bucket, input.key, asked).await?;
+        let (mut headers, bytes) = read($core, $decision, asked).await?;
         headers.extend(chosen);
         (headers, bytes)
     }};
 }
 
 /// Answers a GET.
-pub async fn get(core: &Core, request: S3Request<GetObjectInput>) -> Result<S3Response<GetObjectOutput>, Fault> {
-    let (headers, body) = read_for!(core, request, with_bytes: true);
+pub async fn get(
+    core: &Core,
+    decision: Decision,
+    request: S3Request<GetObjectInput>,
+) -> Result<S3Response<GetObjectOutput>, Fault> {
+    let (headers, body) = read_for!(core, decision, request, with_bytes: true);
     // s3s takes the status from it.
     let content_range = headers.get(header::CONTENT_RANGE).and_then(|range| range.to_str().ok()).map(str::to_owned);
     Ok(S3Response::with_headers(GetObjectOutput { body, content_range, ..GetObjectOutput::default() }, headers))
 }
 
 /// Answers a HEAD.
-pub async fn head(core: &Core, request: S3Request<HeadObjectInput>) -> Result<S3Response<HeadObjectOutput>, Fault> {
-    let (headers, _) = read_for!(core, request, with_bytes: false);
+pub async fn head(
+    core: &Core,
+    decision: Decision,
+    request: S3Request<HeadObjectInput>,
+) -> Result<S3Response<HeadObjectOutput>, Fault> {
+    let (headers, _) = read_for!(core, decision, request, with_bytes: false);
     Ok(S3Response::with_headers(HeadObjectOutput::default(), headers))
 }
 

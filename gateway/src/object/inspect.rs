@@ -9,8 +9,9 @@ use s3s::dto::{
 };
 use s3s::{S3Request, s3_error};
 
-use super::lookup::{self, Found};
+use super::lookup::Found;
 use super::storage_class;
+use crate::authority::decision::Decision;
 use crate::encryption::asked::{CustomerKey, OF_CUSTOMER};
 use crate::fault::Fault;
 use crate::front::Core;
@@ -55,14 +56,14 @@ impl Wanted {
 }
 
 /// Answers what was asked for.
-pub async fn attributes(
+pub fn attributes(
     core: &Core,
+    decision: &Decision,
     request: S3Request<GetObjectAttributesInput>,
 ) -> Result<GetObjectAttributesOutput, Fault> {
     let S3Request { input, headers, .. } = request;
-    core.bucket(&input.bucket).await?;
     let wanted = Wanted::from_headers(&headers)?;
-    let found = lookup::find(core, &input.bucket, input.key, input.version_id.as_deref()).await?;
+    let found = decision.object()?;
     let Found { attributes, modified, version_id, .. } = &found;
     let customer = CustomerKey::of_headers(&headers, &OF_CUSTOMER)?;
     core.data_keys.judge(attributes.encryption.as_ref(), customer.as_ref())?;

@@ -15,9 +15,9 @@ use std::sync::Arc;
 use cairn_core::SessionId;
 use cairn_core::units::{MIB, VERSION_RANGES_MAX};
 use cairn_machine::Outcome;
-use cairn_machine::operation::{NewContent, NewExtent};
+use cairn_machine::operation::{NewContent, NewExtent, Operation};
 use cairn_machine::rows::profile::ProfileId;
-use cairn_placement::{Packing, PendingExtent, Placed, Stripes};
+use cairn_placement::{Packing, PendingExtent, PlaceError, Placed, Stripes};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -49,6 +49,8 @@ const PAGE_EXTENTS: usize = 32;
 pub struct Streamed {
     stripes: Vec<Placed>,
     manifest: Option<PendingManifest>,
+    /// The manifest's last page, which is committed together with the object.
+    last_page: Option<Operation>,
     session: SessionId,
     /// It counts among the streams under way until it is committed. On busy disks that is half of its time, and those who came meanwhile
     /// would think themselves alone, and be hashed one by one.
@@ -138,7 +140,8 @@ impl Assembly<'_> {
             self.manifest = Some(PendingManifest::begin(&self.stripes.client));
         }
         let session = self.pending.last().map_or(self.stripes.client.session(), |placed| placed.write().session);
-        Streamed { stripes: self.pending, manifest: self.manifest, session, _member: member, size }
+        let last_page = self.manifest.as_mut().map(|pages| pages.next_extents(extents(&self.pending), self.profile));
+        Streamed { stripes: self.pending, manifest: self.manifest, last_page, session, _member: member, size }
     }
 }
 
@@ -154,23 +157,24 @@ fn extents(placed: &[Placed]) -> Vec<NewExtent> {
 }
 
 impl Streamed {
-    /// Makes it what it is for.
-    pub async fn commit(mut self, stripes: &Stripes, to: Destination, purpose: Purpose) -> Result<Outcome, Fault> {
-        let mut operations = Vec::with_capacity(2);
-        let content = match &mut self.manifest {
-            Some(manifest) => {
-                operations.push(manifest.next_extents(extents(&self.stripes), to.profile));
-                manifest.content()
-            }
+    /// Commits the object or part. If the destination's guard is refused, nothing is committed and the call can be repeated.
+    pub async fn commit(&mut self, stripes: &Stripes, to: Destination, purpose: Purpose) -> Result<Outcome, Fault> {
+        let mut operations: Vec<_> = self.last_page.iter().cloned().collect();
+        let content = match &self.manifest {
+            Some(manifest) => manifest.content(),
             None => {
                 assert!(self.stripes.len() <= VERSION_RANGES_MAX, "what is longer has a manifest");
                 NewContent::Extents(extents(&self.stripes))
             }
         };
-        operations.push(purpose.operation(to.bucket, to.key, content, self.session));
-        let outcomes = stripes.commit(&mut self.stripes, operations).await?;
+        let guard = to.guard.clone();
+        operations.push(purpose.operation(to, content, self.session));
+        let outcomes = match stripes.commit_if(Some(&guard), &mut self.stripes, operations).await {
+            Err(PlaceError::Refused(refusal)) => return Ok(Outcome::Refused(refusal)),
+            outcomes => outcomes?,
+        };
         let outcome = last_or_first_refusal(outcomes);
-        if let (Some(manifest), Outcome::Put { .. } | Outcome::PartPut { .. }) = (self.manifest, &outcome) {
+        if let Some(manifest) = self.manifest.take_if(|_| !matches!(outcome, Outcome::Refused(_))) {
             manifest.keep();
         }
         Ok(outcome)

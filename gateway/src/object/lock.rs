@@ -3,17 +3,15 @@
 use cairn_core::{VersionId, WallTime};
 use cairn_machine::Outcome;
 use cairn_machine::operation::Operation;
-use cairn_machine::row::Row;
-use cairn_machine::rows::bucket::BucketRow;
 use cairn_machine::rows::lock::{Bypass, Retention, RetentionMode, VersionLock};
 use s3s::dto::{
-    GetObjectLegalHoldInput, GetObjectLegalHoldOutput, GetObjectRetentionInput, GetObjectRetentionOutput,
-    ObjectLockLegalHold, ObjectLockLegalHoldStatus, ObjectLockRetention, ObjectLockRetentionMode,
-    PutObjectLegalHoldInput, PutObjectRetentionInput, Timestamp,
+    GetObjectLegalHoldOutput, GetObjectRetentionOutput, ObjectLockLegalHold, ObjectLockLegalHoldStatus,
+    ObjectLockRetention, ObjectLockRetentionMode, PutObjectLegalHoldInput, PutObjectRetentionInput, Timestamp,
 };
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 
-use super::lookup::{self, Found};
+use crate::authority::authorized::Authorized;
+use crate::authority::decision::Decision;
 use crate::fault::Fault;
 use crate::front::Core;
 use crate::names;
@@ -108,8 +106,8 @@ pub fn bypass(asked: Option<bool>) -> Option<Bypass> {
 }
 
 /// Says until when a version is retained.
-pub async fn get_retention(core: &Core, input: GetObjectRetentionInput) -> Result<GetObjectRetentionOutput, Fault> {
-    let lock = lock_of(core, &input.bucket, input.key, input.version_id.as_deref()).await?;
+pub fn get_retention(decision: &Decision) -> Result<GetObjectRetentionOutput, Fault> {
+    let lock = lock_of(decision)?;
     let Retention { mode, until } = lock.retention.ok_or_else(unlocked)?;
     let retain_until_date = Some(names::timestamp(until));
     Ok(GetObjectRetentionOutput {
@@ -118,8 +116,8 @@ pub async fn get_retention(core: &Core, input: GetObjectRetentionInput) -> Resul
 }
 
 /// Says whether a version is on legal hold.
-pub async fn get_hold(core: &Core, input: GetObjectLegalHoldInput) -> Result<GetObjectLegalHoldOutput, Fault> {
-    let lock = lock_of(core, &input.bucket, input.key, input.version_id.as_deref()).await?;
+pub fn get_hold(decision: &Decision) -> Result<GetObjectLegalHoldOutput, Fault> {
+    let lock = lock_of(decision)?;
     let held = lock.legal_hold.ok_or_else(unlocked)?;
     Ok(GetObjectLegalHoldOutput { legal_hold: Some(ObjectLockLegalHold { status: Some(hold_shown(held)) }) })
 }
@@ -131,16 +129,19 @@ fn unlocked() -> S3Error {
     error
 }
 
-async fn lock_of(core: &Core, bucket: &str, key: String, version: Option<&str>) -> Result<VersionLock, Fault> {
-    let Found { view, bucket, attributes, .. } = lookup::find(core, bucket, key, version).await?;
-    let row = BucketRow::get(&view, &bucket)?.ok_or(Fault::NoSuchBucket)?;
-    row.lock.ok_or_else(no_lock)?;
+fn lock_of(decision: &Decision) -> Result<VersionLock, Fault> {
+    let attributes = decision.object()?.attributes;
+    decision.target().row.lock.ok_or_else(no_lock)?;
     Ok(attributes.lock.unwrap_or_default())
 }
 
 /// Retains a version. An empty document lifts what may be lifted.
-pub async fn put_retention(core: &Core, input: PutObjectRetentionInput) -> Result<Option<String>, Fault> {
-    let bucket = core.bucket(&input.bucket).await?;
+pub async fn put_retention(
+    core: &Core,
+    mut authorized: Authorized,
+    input: PutObjectRetentionInput,
+) -> Result<Option<String>, Fault> {
+    let target = authorized.peek().await?.target().clone();
     let retention = match input.retention {
         None => return Err(s3_error!(MissingRequestBodyError).into()),
         Some(ObjectLockRetention { mode: None, retain_until_date: None }) => None,
@@ -151,23 +152,23 @@ pub async fn put_retention(core: &Core, input: PutObjectRetentionInput) -> Resul
         Some(_) => return Err(s3_error!(MalformedXML).into()),
     };
     judge_future(Some(&VersionLock { retention, legal_hold: None }), core.clock.wall())?;
-    let (key, version) = (names::key(input.key)?, names::version(input.version_id.as_deref())?);
+    let (bucket, key, version) = (target.bucket, target.key()?, target.version()?);
     let bypass = bypass(input.bypass_governance_retention);
-    amended(core, Operation::SetRetention { bucket, key, version, retention, bypass }).await
+    amended(authorized, Operation::SetRetention { bucket, key, version, retention, bypass }).await
 }
 
 /// Puts a version on legal hold, or lifts the hold.
-pub async fn put_hold(core: &Core, input: PutObjectLegalHoldInput) -> Result<Option<String>, Fault> {
-    let bucket = core.bucket(&input.bucket).await?;
+pub async fn put_hold(mut authorized: Authorized, input: PutObjectLegalHoldInput) -> Result<Option<String>, Fault> {
+    let target = authorized.peek().await?.target().clone();
     let status = input.legal_hold.ok_or_else(|| s3_error!(MissingRequestBodyError))?.status;
     let held = hold_named(status.as_ref().map(ObjectLockLegalHoldStatus::as_str));
     let held = held.ok_or_else(|| s3_error!(MalformedXML))?;
-    let (key, version) = (names::key(input.key)?, names::version(input.version_id.as_deref())?);
-    amended(core, Operation::SetLegalHold { bucket, key, version, held }).await
+    let (bucket, key, version) = (target.bucket, target.key()?, target.version()?);
+    amended(authorized, Operation::SetLegalHold { bucket, key, version, held }).await
 }
 
-async fn amended(core: &Core, operation: Operation) -> Result<Option<String>, Fault> {
-    match core.propose(operation).await? {
+async fn amended(mut authorized: Authorized, operation: Operation) -> Result<Option<String>, Fault> {
+    match authorized.commit(|_| Ok(operation.clone())).await? {
         Outcome::Amended { version, null } => Ok((!null).then(|| VersionId::to_string(&version))),
         other => Err(unexpected("the lock of a version", &other)),
     }

@@ -6,8 +6,8 @@ use cairn_machine::rows::object::{Attributes, Content, ObjectRow, VersionKind};
 use cairn_metadata::{View, query};
 
 use super::read::Readable;
+use crate::authority::decision::Target;
 use crate::fault::Fault;
-use crate::front::Core;
 use crate::names;
 
 /// A version with bytes. The view is part of it: what its rows name is kept for as long as the view is held.
@@ -38,16 +38,11 @@ impl Found {
     }
 }
 
-/// Finds what a bucket, a key and perhaps a version's id name at this moment.
-pub async fn find(core: &Core, bucket: &str, key: String, version: Option<&str>) -> Result<Found, Fault> {
-    let name = names::bucket(bucket).map_err(|_| Fault::NoSuchBucket)?;
-    let key = names::key(key)?;
-    let choice = names::version(version)?;
-    let named = version.is_some();
-    let view = core.stripes.client.read().await?;
-    let (bucket, row) = query::bucket_by_name(&view, &name)?.ok_or(Fault::NoSuchBucket)?;
-    let keeps_versions = row.versioning != Versioning::Off;
-    let row = query::version(&view, bucket, &key, choice)?;
+/// Finds the version that an authorized target names.
+pub(crate) fn find(view: &View, target: &Target) -> Result<Found, Fault> {
+    let (bucket, key, named) = (target.bucket, target.key()?, target.version_id().is_some());
+    let keeps_versions = target.row.versioning != Versioning::Off;
+    let row = query::version(view, bucket, &key, target.version()?)?;
     let row = row.ok_or(if named { Fault::NoSuchVersion } else { Fault::NoSuchKey })?;
     let ObjectRow { version, null, modified, kind, .. } = row;
     let version_id = || names::version_id(version, null);
@@ -56,5 +51,5 @@ pub async fn find(core: &Core, bucket: &str, key: String, version: Option<&str>)
     };
     // A bucket that never kept versions does not speak of them.
     let version_id = (keeps_versions || named).then(version_id);
-    Ok(Found { view, bucket, key, version, version_id, modified, attributes, content })
+    Ok(Found { view: view.clone(), bucket, key, version, version_id, modified, attributes, content })
 }

@@ -82,7 +82,7 @@ pub struct SmallObject {
     /// What was promised of them.
     pub promised: Promised,
     /// The memory of its bytes and their parity.
-    pub memory: Reservation,
+    pub memory: Arc<Reservation>,
 }
 
 impl core::fmt::Debug for SmallObject {
@@ -97,7 +97,7 @@ struct SoundObject {
     to: Destination,
     purpose: Purpose,
     data: Bytes,
-    memory: Reservation,
+    memory: Arc<Reservation>,
 }
 
 #[derive(Debug)]
@@ -109,7 +109,7 @@ struct Arrival {
 
 impl Arrival {
     fn weight(&self) -> usize {
-        OPERATION_WEIGHT + self.object.to.weight + 2 * self.object.to.key.as_str().len()
+        OPERATION_WEIGHT + self.object.to.weight + self.object.to.guard.weight() + 2 * self.object.to.key.as_str().len()
     }
 }
 
@@ -386,10 +386,10 @@ async fn store_here(stripes: &Stripes, objects: Vec<SoundObject>) -> Result<Vec<
     let mut operations = Vec::with_capacity(objects.len());
     let mut held = Vec::with_capacity(objects.len());
     for (object, ordinal) in objects.into_iter().zip(0u16..) {
-        let SoundObject { to: Destination { bucket, key, cipher, .. }, purpose, data, memory } = object;
+        let SoundObject { mut to, purpose, data, memory } = object;
         let length = u32::try_from(data.len()).expect("a flush that stands here is short");
         let id = ExtentId { write: ticket.id(), ordinal };
-        let written = match cipher {
+        let written = match to.cipher.take() {
             None => Vec::from(data),
             Some(cipher) => {
                 let mut written = vec![0; data.len()];
@@ -398,7 +398,7 @@ async fn store_here(stripes: &Stripes, objects: Vec<SoundObject>) -> Result<Vec<
             }
         };
         let extent = NewExtent { id, length, place: NewPlace::Here(written.into()) };
-        operations.push(purpose.operation(bucket, key, NewContent::Extents(vec![extent]), session));
+        operations.push(purpose.operation(to, NewContent::Extents(vec![extent]), session));
         held.push(memory);
     }
     // The log has a copy of the operations, and bounds of its own.
@@ -413,18 +413,19 @@ async fn store_in_stripe(stripes: &Stripes, objects: Vec<SoundObject>) -> Result
     let mut asked = Vec::with_capacity(objects.len());
     let profile = objects.first().map_or(ProfileId::STANDARD, |object| object.to.profile);
     for object in objects {
-        let SoundObject { to: Destination { bucket, key, part, cipher, .. }, purpose, data, memory } = object;
-        pending.push(PendingExtent { id: None, bucket, key: key.clone(), part, offset: 0, data, cipher });
-        asked.push((bucket, key, purpose));
+        let SoundObject { mut to, purpose, data, memory } = object;
+        let (bucket, key, part, cipher) = (to.bucket, to.key.clone(), to.part, to.cipher.take());
+        pending.push(PendingExtent { id: None, bucket, key, part, offset: 0, data, cipher });
+        asked.push((to, purpose));
         held.push(memory);
     }
     let placed = stripes.place(profile, Packing::Packed, &pending).await?;
-    // Every chunk is on its drive: the memory goes back before anything else is waited for.
     drop((pending, held));
     let session = placed.write().session;
-    let operations = asked.into_iter().zip(placed.extents()).map(|((bucket, key, purpose), extent)| {
-        purpose.operation(bucket, key, NewContent::Extents(vec![extent]), session)
-    });
+    let operations = asked
+        .into_iter()
+        .zip(placed.extents())
+        .map(|((to, purpose), extent)| purpose.operation(to, NewContent::Extents(vec![extent]), session));
     let operations = operations.collect();
     let mut placed = [placed];
     let outcomes = stripes.commit(&mut placed, operations).await?;

@@ -2,10 +2,14 @@
 
 use cairn_core::{BucketId, DataKey, ObjectKey, SessionId};
 use cairn_machine::FUNCTION_NEVER_RAISED;
-use cairn_machine::operation::{Conditions, NewContent, Operation};
+use cairn_machine::operation::{Conditions, Guard, NewContent, Operation};
+use cairn_machine::rows::acl::Acl;
 use cairn_machine::rows::object::{Attributes, Checksum, Etag};
 use cairn_machine::rows::profile::ProfileId;
 use cairn_machine::rows::upload::UploadId;
+
+use crate::authority::authorized::Authorized;
+use crate::fault::Fault;
 
 /// Where bytes go: known before they come.
 #[derive(Debug, Clone)]
@@ -22,6 +26,22 @@ pub struct Destination {
     pub cipher: Option<DataKey>,
     /// About how many bytes their operation takes in the log beside the key and what every operation takes.
     pub weight: usize,
+    /// The precondition of their operation.
+    pub guard: Guard,
+    /// The new object's ACL, which depends on the same bucket configuration as the guard. Parts have none.
+    pub acl: Option<Acl>,
+}
+
+impl Destination {
+    /// Authorizes the request again after the state machine has refused its guard.
+    pub async fn reauthorize(&mut self, authorized: &mut Authorized) -> Result<(), Fault> {
+        let decision = authorized.decide().await?;
+        self.guard = decision.guard()?;
+        if self.part.is_none() {
+            self.acl = decision.acl_of_new_object(authorized.headers())?;
+        }
+        Ok(())
+    }
 }
 
 /// Says what they are there, from their length, ETag and checksum.
@@ -32,7 +52,7 @@ pub type Resolve = Box<dyn FnOnce(u64, Etag, Option<Checksum>) -> Purpose + Send
     clippy::large_enum_variant,
     reason = "the large one is the common one; a box would cost each PUT one more allocation"
 )]
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub enum Purpose {
     /// An object.
     Object {
@@ -68,14 +88,16 @@ impl Purpose {
     }
 
     /// What makes it so.
-    pub fn operation(self, bucket: BucketId, key: ObjectKey, content: NewContent, session: SessionId) -> Operation {
-        match self {
+    pub fn operation(self, to: Destination, content: NewContent, session: SessionId) -> Operation {
+        let Destination { bucket, key, guard, acl, .. } = to;
+        guard.protect(match self {
             Self::Object { attributes, conditions } => {
+                let attributes = Attributes { acl, ..attributes };
                 Operation::PutObject { bucket, key, attributes, content, conditions, session }
             }
             Self::Part { upload, number, size, md5, checksum } => {
                 Operation::PutPart { bucket, key, upload, number, size, md5, checksum, content, session }
             }
-        }
+        })
     }
 }

@@ -14,16 +14,16 @@ use super::said::Said;
 use super::store::{self, Stored};
 use super::upload::{LengthAtEnd, Upload, trailers};
 use super::{lock, preconditions, storage_class};
-use crate::authority::Identity;
+use crate::authority::authorized::Authorized;
 use crate::encryption::SealedKey;
 use crate::fault::Fault;
 use crate::front::Core;
-use crate::names;
 use crate::outcome::unexpected;
 
 /// Stores an object, and empties the input for that. The headers of the answer.
 pub async fn put(
     core: &Core,
+    mut authorized: Authorized,
     input: &mut PutObjectInput,
     headers: &HeaderMap,
     extensions: &Extensions,
@@ -41,22 +41,21 @@ pub async fn put(
             (upload, size)
         }
     };
-    let key = names::key(std::mem::take(&mut input.key))?;
-    let bucket = core.bucket(&input.bucket).await?;
-    // The rows as they are here will do: whoever has just changed what a bucket asks for has old objects to re-encode anyway.
-    let profile = storage_class::choose(&core.stripes.client.read_stale(), bucket, &mut described)?;
+    let decision = authorized.decide().await?;
+    let (bucket, key) = (decision.bucket(), decision.target().key()?);
+    let profile = storage_class::choose(decision.view(), bucket, &mut described)?;
     let sealed = core.key_of_new(bucket, headers)?;
-    let identity = extensions.get::<Identity>().unwrap_or(&Identity::Anonymous);
-    let acl = core.acl_of_new_object(bucket, identity, headers).await?;
+    let (guard, acl) = (decision.guard()?, decision.acl_of_new_object(headers)?);
+    drop(decision);
     let named = key.clone();
     let (cipher, encryption, encrypted) = SealedKey::parts(sealed);
     let weight = described.weight() + encryption.as_ref().map_or(0, Encryption::weight);
-    let to = Destination { bucket, key, profile, part: None, cipher, weight };
+    let to = Destination { bucket, key, profile, part: None, cipher, weight, guard, acl };
     let purpose = move |size, etag, checksum| Purpose::Object {
-        attributes: Attributes { acl, encryption, ..described.attributes(profile, size, etag, checksum) },
+        attributes: Attributes { encryption, ..described.attributes(profile, size, etag, checksum) },
         conditions,
     };
-    let Stored { outcome, etag, checksum } = store::store(core, upload, to, purpose).await?;
+    let Stored { outcome, etag, checksum } = store::store(core, &mut authorized, upload, to, purpose).await?;
     let (version, null) = version_of(outcome)?;
     let mut said = Said::tagged(&etag)?;
     said.text(header::X_AMZ_EXPIRATION, core.expiration_of_new(bucket, &named, version).await.as_deref())?;

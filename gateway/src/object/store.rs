@@ -10,15 +10,16 @@
 
 use std::sync::Arc;
 
-use cairn_machine::Outcome;
 use cairn_machine::operation::NewContent;
 use cairn_machine::rows::object::{Checksum, Etag};
+use cairn_machine::{Outcome, Refusal};
 use cairn_metadata::authorship::carried;
 
 use super::large;
 use super::packer::{PACKED_BYTES_MAX, SmallObject};
 use super::purpose::{Destination, Purpose};
 use super::upload::Upload;
+use crate::authority::authorized::Authorized;
 use crate::digest::BodyHasher;
 use crate::fault::Fault;
 use crate::front::Core;
@@ -34,72 +35,118 @@ pub struct Stored {
     pub checksum: Option<Checksum>,
 }
 
+impl Stored {
+    /// Turns a refusal into an error.
+    pub fn accepted(self) -> Result<Self, Fault> {
+        match self.outcome {
+            Outcome::Refused(refusal) => Err(Fault::of_refusal(refusal)),
+            _ => Ok(self),
+        }
+    }
+}
+
+/// The outcome after which a request is authorized again and its commit is repeated.
+const STALE: Outcome = Outcome::Refused(Refusal::AuthorizationChanged);
+
 /// Stores a body. `purpose` says what it is, from its length, tag and checksum.
 pub async fn store(
     core: &Core,
+    authorized: &mut Authorized,
     upload: Upload,
     to: Destination,
-    purpose: impl FnOnce(u64, Etag, Option<Checksum>) -> Purpose + Send + 'static,
+    purpose: impl FnOnce(u64, Etag, Option<Checksum>) -> Purpose + Clone + Send + 'static,
 ) -> Result<Stored, Fault> {
     let stored = match upload.left() {
-        0 => empty(core, upload, to, purpose).await?,
-        1..=PACKED_BYTES_MAX => small(core, upload, to, purpose).await?,
-        _ => Box::pin(streamed(core, upload, to, purpose)).await?,
+        0 => empty(core, authorized, upload, to, purpose).await?,
+        1..=PACKED_BYTES_MAX => small(core, authorized, upload, to, purpose).await?,
+        _ => Box::pin(streamed(core, authorized, upload, to, purpose)).await?,
     };
-    match stored.outcome {
-        Outcome::Refused(refusal) => Err(Fault::of_refusal(refusal)),
-        _ => Ok(stored),
+    stored.accepted()
+}
+
+/// Commits an object or part that needs no new stripe.
+pub async fn commit(
+    core: &Core,
+    authorized: &mut Authorized,
+    mut to: Destination,
+    purpose: Purpose,
+    content: NewContent,
+) -> Result<Outcome, Fault> {
+    let client = &core.stripes.client;
+    loop {
+        let operation = purpose.clone().operation(to.clone(), content.clone(), client.session());
+        match client.propose(vec![operation]).await?.pop().expect("each operation has one outcome") {
+            STALE => to.reauthorize(authorized).await?,
+            outcome => return Ok(outcome),
+        }
     }
 }
 
 async fn empty(
     core: &Core,
+    authorized: &mut Authorized,
     upload: Upload,
     to: Destination,
     purpose: impl FnOnce(u64, Etag, Option<Checksum>) -> Purpose,
 ) -> Result<Stored, Fault> {
     let digests = BodyHasher::new(upload.promises()).finish();
     let (etag, checksum) = upload.finish(&digests).await?;
-    let session = core.stripes.client.session();
-    let content = NewContent::Extents(Vec::new());
-    let operation = purpose(0, etag, checksum.clone()).operation(to.bucket, to.key, content, session);
-    let outcomes = core.stripes.commit(&mut [], vec![operation]).await?;
-    let outcome = outcomes.into_iter().next().expect("each operation has one outcome");
+    let (purpose, content) = (purpose(0, etag, checksum.clone()), NewContent::Extents(Vec::new()));
+    let outcome = commit(core, authorized, to, purpose, content).await?;
     Ok(Stored { outcome, etag, checksum })
 }
 
 async fn small(
     core: &Core,
+    authorized: &mut Authorized,
     mut upload: Upload,
-    to: Destination,
-    purpose: impl FnOnce(u64, Etag, Option<Checksum>) -> Purpose + Send + 'static,
+    mut to: Destination,
+    purpose: impl FnOnce(u64, Etag, Option<Checksum>) -> Purpose + Clone + Send + 'static,
 ) -> Result<Stored, Fault> {
     let size = upload.left();
     // Where many extents share a stripe, chunks are gathered: the bytes are there twice for a moment, and encrypted besides.
     let copies = if to.cipher.is_some() { 2 } else { 1 };
-    let memory = core.write_budget.reserve(copies * size + core.stripes.footprint(to.profile, size)?).await?;
+    let memory = Arc::new(core.write_budget.reserve(copies * size + core.stripes.footprint(to.profile, size)?).await?);
     let data = upload.take(size).await?;
     if data.is_empty() {
-        return empty(core, upload, to, purpose).await;
+        return empty(core, authorized, upload, to, purpose).await;
     }
     let (promises, body) = (upload.promises().clone(), data.clone());
     let checksum = core.hashing.pool().run(data.len(), move || promises.checksum(&body)).await;
     let promised = upload.end().await?;
-    core.packer.put(SmallObject { to, purpose: Box::new(purpose), data, checksum, promised, memory }).await
+    // The bytes and their reservation are kept until the commit, in case it has to be repeated.
+    loop {
+        let (data, checksum, promised, memory) =
+            (data.clone(), checksum.clone(), promised.clone(), Arc::clone(&memory));
+        let object =
+            SmallObject { to: to.clone(), purpose: Box::new(purpose.clone()), data, checksum, promised, memory };
+        match core.packer.put(object).await? {
+            Stored { outcome: STALE, .. } => Box::pin(to.reauthorize(authorized)).await?,
+            stored => return Ok(stored),
+        }
+    }
 }
 
 async fn streamed(
     core: &Core,
+    authorized: &mut Authorized,
     mut upload: Upload,
-    to: Destination,
+    mut to: Destination,
     purpose: impl FnOnce(u64, Etag, Option<Checksum>) -> Purpose,
 ) -> Result<Stored, Fault> {
-    let (streamed, digests) = large::stream(core, &mut upload, &to).await?;
+    let (mut streamed, digests) = large::stream(core, &mut upload, &to).await?;
     let (etag, checksum) = upload.finish(&digests).await?;
     let purpose = purpose(streamed.size, etag, checksum.clone());
-    let stripes = Arc::clone(&core.stripes);
+    let (stripes, mut authorized) = (Arc::clone(&core.stripes), authorized.clone());
     // A task of its own: the body is complete, and a client that vanishes now must not leave it undecided.
-    let committed = tokio::spawn(carried(async move { streamed.commit(&stripes, to, purpose).await }));
+    let committed = tokio::spawn(carried(async move {
+        loop {
+            match streamed.commit(&stripes, to.clone(), purpose.clone()).await? {
+                STALE => to.reauthorize(&mut authorized).await?,
+                outcome => return Ok::<_, Fault>(outcome),
+            }
+        }
+    }));
     let outcome = committed.await.map_err(|error| Fault::Unknown(error.to_string()))??;
     Ok(Stored { outcome, etag, checksum })
 }

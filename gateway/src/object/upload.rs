@@ -42,7 +42,7 @@ pub struct Upload {
 }
 
 /// What was promised of a body that has come to its end.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Promised {
     promises: Promises,
     trailers: Option<HeaderMap>,

@@ -175,6 +175,8 @@ impl Change {
         match self {
             Self::KeyRevoked => true,
             Self::PolicyRewritten => false,
+            // The initiator of an upload needs no permission for these.
+            Self::PolicyRemoved if matches!(case.operation, "AbortMultipartUpload" | "ListParts") => false,
             Self::BucketCreated | Self::BucketRecreated | Self::PolicyRemoved => {
                 !matches!(case.operation, "ListBuckets" | "CreateBucket")
             }
@@ -304,7 +306,8 @@ async fn race(server: &Server, name: &str, case: Case, change: Change, timing: T
 fn is_correct(case: Case, change: Change, timing: Timing, response: &Answer) -> bool {
     // DeleteObjects reports the error of each key in the body of a 200 response.
     let code = response.xml("Code").unwrap_or_default();
-    let denied = response.status == 403 || ["AccessDenied", "NoSuchBucket"].contains(&code.as_str());
+    let denied =
+        response.status == 403 || ["AccessDenied", "InvalidAccessKeyId", "NoSuchBucket"].contains(&code.as_str());
     let writes = !matches!(case.method, "GET" | "HEAD") && !NO_EFFECT.contains(&case.operation);
     let leaked = case.operation != "GetBucketPolicy" && format!("{response:?}").contains(SECRET);
     if leaked || response.status.is_server_error() || response.status == 400 {

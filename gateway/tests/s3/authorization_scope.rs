@@ -107,7 +107,8 @@ async fn copy_needs_permission_for_the_tags_it_carries() {
 async fn only_a_source_ip_condition_makes_a_policy_private() {
     let (server, _) = versioned_bucket().await;
     let http = &server.http;
-    let block = "<PublicAccessBlockConfiguration><BlockPublicPolicy>true</BlockPublicPolicy></PublicAccessBlockConfiguration>";
+    let block =
+        "<PublicAccessBlockConfiguration><BlockPublicPolicy>true</BlockPublicPolicy></PublicAccessBlockConfiguration>";
     send(http.ask("PUT", "/bucket?publicAccessBlock="), block).await.ok();
     for (operator, key, status) in [
         ("ForAllValues:IpAddress", "aws:Referer", 403),

@@ -17,6 +17,7 @@ mod content;
 mod context;
 mod extent;
 mod garbage;
+mod guard;
 mod here;
 mod manifest;
 mod member;
@@ -37,7 +38,7 @@ use bytes::Bytes;
 use cairn_core::LogIndex;
 
 use crate::apply::context::Context;
-use crate::apply::transaction::{Stop, Transaction};
+use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::batch::{Batch, ENTRY_OPERATIONS_MAX, FUNCTION_VERSION};
 use crate::operation::Operation;
 use crate::outcome::{Outcome, Refusal};
@@ -109,15 +110,15 @@ fn apply_operation<S: RowSource + ?Sized>(
     operation: &Operation,
 ) -> Result<Outcome, RowError> {
     rows.begin();
-    match dispatch(rows, context, operation) {
+    match guard::check(rows, operation).and_then(|operation| dispatch(rows, context, operation)) {
         Ok(outcome) => {
             rows.keep();
-            context.succeeded(operation);
+            context.succeeded(operation.unguarded());
             Ok(outcome)
         }
         Err(Stop::Refused(refusal)) => {
             rows.roll_back();
-            context.refused(operation);
+            context.refused(operation.unguarded());
             Ok(Outcome::Refused(refusal))
         }
         Err(Stop::Rows(error)) => Err(error),
@@ -137,6 +138,7 @@ fn dispatch<S: RowSource + ?Sized>(
     }
     match operation {
         Operation::Form { .. } => unreachable!("answered above"),
+        Operation::Guarded(..) => Err(malformed("guards do not nest")),
         Operation::RaiseFunction { to } => cluster::raise_function(rows, context, *to),
         Operation::PutAccessKey { id, sealed_secret, root } => {
             cluster::put_access_key(rows, context, id, sealed_secret, *root)
@@ -163,7 +165,7 @@ fn dispatch<S: RowSource + ?Sized>(
         Operation::CreateBucket { name, owner, lock, acl } => {
             bucket::create(rows, context, name, owner, *lock, acl.as_ref())
         }
-        Operation::DeleteBucket { id } => bucket::delete(rows, *id),
+        Operation::DeleteBucket { id } => bucket::delete(rows, context, *id),
         Operation::SetVersioning { id, versioning } => bucket::set_versioning(rows, *id, *versioning),
         Operation::MakeStripe { id, shape, positions } => stripe::make(rows, context, *id, *shape, positions),
         Operation::SettleStripe { id } => stripe::settle(rows, context, *id),
@@ -230,8 +232,8 @@ fn dispatch<S: RowSource + ?Sized>(
         Operation::SetObjectTags { bucket, key, version, tags } => {
             object::set_tags(rows, (*bucket, key, *version), tags.as_ref())
         }
-        Operation::PutBucketConfig { id, config } => config::put(rows, *id, config),
-        Operation::RemoveBucketConfig { id, kind } => config::remove(rows, *id, *kind),
+        Operation::PutBucketConfig { id, config } => config::put(rows, context, *id, config),
+        Operation::RemoveBucketConfig { id, kind } => config::remove(rows, context, *id, *kind),
         Operation::LockBucket { id, lock } => bucket::lock(rows, *id, *lock),
         Operation::SetRetention { bucket, key, version, retention, bypass } => {
             object::set_retention(rows, context, (*bucket, key, *version), *retention, *bypass)

@@ -12,6 +12,7 @@
 mod condition;
 mod content;
 mod description;
+mod guard;
 mod needs;
 mod new_drive;
 mod profile_change;
@@ -42,6 +43,7 @@ pub use crate::batch::{Batch, FUNCTION_VERSION, PROPOSAL_OPERATIONS_MAX, Proposa
 pub use condition::{Conditions, EtagCondition, VersionChoice};
 pub use content::{ByteRange, ChosenPart, NewContent, NewExtent, NewPlace};
 pub use description::Description;
+pub use guard::{Guard, ObjectGuard};
 pub use new_drive::{DriveMove, Location, NewDrive};
 pub use profile_change::ProfileChange;
 pub use repair_order::RepairOrder;
@@ -626,6 +628,9 @@ pub enum Operation {
         #[n(0)]
         to: u8,
     },
+    /// Applies a client's operation only if the decision that authorized it is still valid (invariant 15).
+    #[n(62)]
+    Guarded(#[n(0)] Guard, #[n(1)] Box<Operation>),
     /// Changes what an operator wishes of repair.
     #[n(45)]
     OrderRepair(#[n(0)] RepairOrder),

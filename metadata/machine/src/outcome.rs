@@ -208,6 +208,10 @@ pub enum Refusal {
     #[n(32)]
     #[error("versions of the bucket are not kept, or must go on being kept")]
     VersioningRequired,
+    /// The access key, bucket configuration or object that authorized the request has changed. Authorize it again.
+    #[n(33)]
+    #[error("the authorization is no longer valid")]
+    AuthorizationChanged,
     /// The bucket would hold more than it may.
     #[n(54)]
     #[error("the bucket's quota of {most} {unit} would be exceeded")]

@@ -259,6 +259,7 @@ fn every_row(on: &mut impl Examples) {
         versioning: Versioning::Suspended,
         lock: None,
         quota: None,
+        access_changed: None,
     };
     on.row("bucket", &BucketId(9 << 16), bucket);
     on.row("bucket_ledger", &BucketId(9 << 16), BucketLedgerRow { objects: 1, versions: 2, bytes: 1 << 40 });
@@ -336,7 +337,15 @@ fn every_row(on: &mut impl Examples) {
     }
     let name = BucketName::new("photos").unwrap();
     let (owner, lock) = ("AKIA".into(), Some(bucket_lock()));
-    let bucket = BucketRow { name, created: WallTime(5), owner, versioning: Versioning::Enabled, lock, quota: None };
+    let bucket = BucketRow {
+        name,
+        created: WallTime(5),
+        owner,
+        versioning: Versioning::Enabled,
+        lock,
+        quota: None,
+        access_changed: None,
+    };
     on.row("bucket_locked", &BucketId(9 << 16), bucket);
     for (name, config) in [
         ("bucket_config_lifecycle", BucketConfig::Lifecycle(lifecycle())),

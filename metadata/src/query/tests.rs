@@ -93,6 +93,7 @@ fn a_name_leads_to_its_bucket() {
             versioning: Versioning::Off,
             lock: None,
             quota: None,
+            access_changed: None,
         };
         put(&mut rows, &id, &row);
     }

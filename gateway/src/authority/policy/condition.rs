@@ -233,8 +233,16 @@ impl Condition {
     pub fn is_of_one_place(&self) -> bool {
         let addresses = matches!(
             self.operator,
-            Operator::Compares { comparison: Comparison::Address, negated: false, if_exists: false, .. }
+            Operator::Compares {
+                comparison: Comparison::Address,
+                negated: false,
+                if_exists: false,
+                quantifier: Quantifier::Any
+            }
         );
-        addresses && self.values.iter().all(|value| network(value).is_some_and(|(_, bits)| bits >= 8))
+        // Any other key is chosen by the client, and `ForAllValues` holds for a key that is absent.
+        addresses
+            && self.key.eq_ignore_ascii_case("aws:SourceIp")
+            && self.values.iter().all(|value| network(value).is_some_and(|(_, bits)| bits >= 8))
     }
 }

@@ -21,7 +21,7 @@ fn facts<'r>(uri: &'r Uri, headers: &'r HeaderMap, identity: &'r Identity) -> Fa
     let peer = Some(Peer { address: "10.1.2.3".parse().unwrap(), secure: false });
     let now = WallTime(1_767_268_800_000);
     let tags = Some(vec![("team".into(), "a".into())]);
-    Facts { operation: "GetObject", uri, headers, identity, peer, now, tags, listed: None }
+    Facts { tags, ..Facts::new("GetObject", uri, headers, identity, peer, now) }
 }
 
 fn effect(policy: &Policy, identity: &Identity, action: &str, resource: &str) -> Effect {

@@ -39,13 +39,20 @@ pub(crate) fn create<S: RowSource + ?Sized>(
     judge_lock(lock)?;
     let id = context.bucket();
     let versioning = if lock.is_some() { Versioning::Enabled } else { Versioning::default() };
-    let row =
-        BucketRow { name: name.clone(), created: context.time, owner: owner.into(), versioning, lock, quota: None };
+    let row = BucketRow {
+        name: name.clone(),
+        created: context.time,
+        owner: owner.into(),
+        versioning,
+        lock,
+        quota: None,
+        access_changed: None,
+    };
     rows.put(name, BucketNameRow { id })?;
     rows.put(&id, row)?;
     rows.put(&id, BucketLedgerRow::default())?;
     if let Some(acl) = acl {
-        config::put(rows, id, &BucketConfig::Acl(acl.clone()))?;
+        config::put(rows, context, id, &BucketConfig::Acl(acl.clone()))?;
     }
     let cluster = rows.must::<ClusterRow>(&())?;
     rows.put(&(), ClusterRow { buckets_made: cluster.buckets_made + 1, ..(*cluster).clone() })?;
@@ -54,7 +61,11 @@ pub(crate) fn create<S: RowSource + ?Sized>(
 
 /// The ledger says whether the bucket is empty. To look would be to walk over the tombstones of everything that it ever
 /// held; that the ledger is right is invariant 11.
-pub(crate) fn delete<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: BucketId) -> Result<Outcome, Stop> {
+pub(crate) fn delete<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    id: BucketId,
+) -> Result<Outcome, Stop> {
     let row = rows.get::<BucketRow>(&id)?.ok_or(Refusal::NoSuchBucket)?;
     if rows.must::<BucketLedgerRow>(&id)?.versions > 0 {
         return Err(Refusal::BucketNotEmpty.into());
@@ -62,7 +73,7 @@ pub(crate) fn delete<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: B
     if rows.get::<BucketUploadsRow>(&id)?.is_some() {
         return Err(Refusal::BucketNotEmpty.into());
     }
-    config::remove_all(rows, id)?;
+    config::remove_all(rows, context, id)?;
     rows.remove::<BucketNameRow>(&row.name)?;
     rows.remove::<BucketRow>(&id)?;
     rows.remove::<BucketLedgerRow>(&id)?;

@@ -2,6 +2,7 @@
 
 use cairn_core::BucketId;
 
+use crate::apply::context::Context;
 use crate::apply::profile;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::outcome::{Outcome, Refusal};
@@ -15,6 +16,7 @@ use crate::source::RowSource;
 
 pub(crate) fn put<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
     bucket: BucketId,
     config: &BucketConfig,
 ) -> Result<Outcome, Stop> {
@@ -40,26 +42,49 @@ pub(crate) fn put<S: RowSource + ?Sized>(
     if row.weight() > CONFIG_BYTES_MAX {
         return Err(malformed("a longer configuration than a bucket has"));
     }
-    rows.put(&(bucket, config.kind()), row)?;
+    let key = (bucket, config.kind());
+    if rows.get::<BucketConfigRow>(&key)?.is_none_or(|before| before.config != *config) {
+        record_change(rows, context, key)?;
+    }
+    rows.put(&key, row)?;
     Ok(Outcome::Done)
 }
 
 pub(crate) fn remove<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
     bucket: BucketId,
     kind: ConfigKind,
 ) -> Result<Outcome, Stop> {
     rows.get::<BucketRow>(&bucket)?.ok_or(Refusal::NoSuchBucket)?;
     if rows.get::<BucketConfigRow>(&(bucket, kind))?.is_some() {
+        record_change(rows, context, (bucket, kind))?;
         rows.remove::<BucketConfigRow>(&(bucket, kind))?;
     }
     Ok(Outcome::Done)
 }
 
+/// Invalidates earlier authorization decisions if the configuration is one that they read.
+fn record_change<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    (bucket, kind): (BucketId, ConfigKind),
+) -> Result<(), Stop> {
+    if !matches!(kind, ConfigKind::Acl | ConfigKind::Policy | ConfigKind::PublicAccess | ConfigKind::Ownership) {
+        return Ok(());
+    }
+    let row = rows.must::<BucketRow>(&bucket)?;
+    rows.put(&bucket, BucketRow { access_changed: Some(context.index), ..(*row).clone() })
+}
+
 /// The bucket goes, and all that was configured for it.
-pub(crate) fn remove_all<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, bucket: BucketId) -> Result<(), Stop> {
+pub(crate) fn remove_all<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    bucket: BucketId,
+) -> Result<(), Stop> {
     for &kind in ConfigKind::ALL {
-        remove(rows, bucket, kind)?;
+        remove(rows, context, bucket, kind)?;
     }
     Ok(())
 }

@@ -124,6 +124,8 @@ impl<'a> Context<'a> {
             // A second attempt to make a stripe that is open already changes nothing about the first.
             Operation::MakeStripe { id, .. } => {
                 self.stripes.entry(*id).or_insert(Fate::Refused);
+                // If the first stripe is refused, none is made, so that the same proposal can be repeated.
+                self.stripes_judged.get_or_insert(false);
             }
             Operation::AddManifestPage { manifest, .. }
             | Operation::AddPartsPage { manifest, .. }

@@ -89,6 +89,17 @@ pub(crate) fn find<S: RowSource + ?Sized>(
     }
 }
 
+/// The version that a client's choice selects, which may be a delete marker.
+pub(crate) fn select<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    bucket: BucketId,
+    key: &ObjectKey,
+    choice: VersionChoice,
+) -> Result<Option<Rc<ObjectRow>>, Stop> {
+    let object = Object::open(rows, bucket, key)?;
+    object.choose(choice).map_or(Ok(None), |version| object.version(rows, version))
+}
+
 pub(crate) fn delete<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,

@@ -74,6 +74,7 @@ pub(crate) fn whole() -> MapRows {
         versioning: Versioning::Off,
         lock: None,
         quota: None,
+        access_changed: None,
     };
     put(&mut rows, &BUCKET, row);
     put(&mut rows, &BUCKET, BucketLedgerRow { objects: 1, versions: 1, bytes: 10 });

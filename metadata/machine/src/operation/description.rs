@@ -35,6 +35,7 @@ impl Operation {
             Self::Form { cluster, node, drives, standard, .. } => {
                 plain("Form", format!("cluster={cluster} node={node} drives={} standard={standard}", drives.len()))
             }
+            Self::Guarded(_, operation) => operation.describe(),
             Self::RaiseFunction { to } => plain("RaiseFunction", format!("to={to}")),
             Self::MoveDrive(DriveMove { drive, from, to }) => {
                 plain("MoveDrive", format!("drive={drive} from={from} to={to}"))

@@ -18,6 +18,7 @@ impl Operation {
             Self::OrderRepair(_) | Self::SetQuota(..) | Self::RemoveNode(_) | Self::MoveDrive(_) => {
                 FUNCTION_OF_REPAIR_ORDERS
             }
+            Self::Guarded(_, operation) => operation.since(),
             Self::SetZone(..) => FUNCTION_OF_ZONES,
             Self::LetVote(..) => FUNCTION_OF_KEPT_VOTES,
             Self::Profile(_) | Self::PutBucketConfig { config: BucketConfig::Profile(_), .. } => FUNCTION_OF_PROFILES,

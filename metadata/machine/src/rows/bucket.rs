@@ -68,6 +68,9 @@ pub struct BucketRow {
     /// What it may hold at most. Every write looks at it.
     #[n(5)]
     pub quota: Option<Quota>,
+    /// The index at which its ACL, policy, public access block or ownership controls last changed.
+    #[n(6)]
+    pub access_changed: Option<LogIndex>,
 }
 
 impl Row for BucketRow {

@@ -1,12 +1,16 @@
-//! Examples of quotas, and of nodes that leave.
+//! Examples of guards, of quotas, and of nodes that leave.
 
-use cairn_core::{BucketId, DriveId, NodeId};
+use cairn_core::{BucketId, DriveId, LogIndex, NodeId, ObjectKey};
 
-use crate::operation::{Location, Operation};
+use crate::operation::{Guard, Location, ObjectGuard, Operation, VersionChoice};
 use crate::rows::bucket::Quota;
 
 pub(super) fn operations() -> Vec<(&'static str, Operation)> {
+    let object = Some(Box::new(ObjectGuard::new(ObjectKey::new("k").unwrap(), VersionChoice::Newest, true, None)));
+    let guard =
+        Guard { decided_at: LogIndex(40), access_key: Some("AKIA".into()), bucket: Some(BucketId(9 << 16)), object };
     vec![
+        ("guarded", guard.protect(Operation::DeleteBucket { id: BucketId(9 << 16) })),
         ("set_quota", Operation::SetQuota(BucketId(9 << 16), Quota { bytes: Some(1 << 40), objects: None })),
         ("remove_node", Operation::RemoveNode(NodeId(11))),
         ("set_zone", Operation::SetZone(NodeId(11), "east".into())),

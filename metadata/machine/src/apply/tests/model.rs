@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 use proptest::prelude::*;
 
 use super::*;
-use crate::operation::EtagCondition;
+use crate::operation::{EtagCondition, Guard, ObjectGuard};
 use crate::rows::bucket::{BucketLedgerRow, Versioning};
 use crate::rows::extent::{ExtentPlace, ExtentRow};
 use crate::rows::manifest::{ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
@@ -27,6 +27,8 @@ enum Client {
     Pack(Vec<(usize, Condition)>),
     Here(usize),
     Empty(usize),
+    /// An empty object whose request was authorized while the key had no object.
+    Guarded(usize),
     Long(usize, u32),
     Copy {
         from: usize,
@@ -87,6 +89,7 @@ fn client() -> impl Strategy<Value = Client> {
         6 => prop::collection::vec((key.clone(), condition), 0..4).prop_map(Client::Pack),
         1 => key.clone().prop_map(Client::Here),
         1 => key.clone().prop_map(Client::Empty),
+        1 => key.clone().prop_map(Client::Guarded),
         2 => (key.clone(), 1u32..4).prop_map(|(key, pages)| Client::Long(key, pages)),
         3 => (key.clone(), 0usize..3, key.clone()).prop_map(|(from, nth, to)| Client::Copy { from, nth, to }),
         3 => key.clone().prop_map(Client::Delete),
@@ -261,6 +264,16 @@ impl Model {
             Client::Empty(key) => {
                 let put = put_with(bucket, KEYS[*key], 0, NewContent::Extents(vec![]), Conditions::default());
                 (vec![put], vec![self.put(*key, id(0), Object::default())])
+            }
+            Client::Guarded(number) => {
+                let object = Some(Box::new(ObjectGuard::new(key(KEYS[*number]), VersionChoice::Newest, true, None)));
+                let guard = Guard { decided_at: self.lab.index, access_key: None, bucket: Some(bucket), object };
+                let put = put_with(bucket, KEYS[*number], 0, NewContent::Extents(vec![]), Conditions::default());
+                let answer = match self.refused(*number, Condition::Absent) {
+                    Some(_) => Outcome::Refused(Refusal::AuthorizationChanged),
+                    None => self.put(*number, id(0), Object::default()),
+                };
+                (vec![guard.protect(put)], vec![answer])
             }
             Client::Long(key, pages) => {
                 let (manifest, stripe) = (ManifestId(self.lab.write(GATE)), StripeId(self.lab.write(GATE)));

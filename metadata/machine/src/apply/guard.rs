@@ -1,0 +1,35 @@
+//! Checks that an authorization decision is still valid when its operation is applied (invariant 15).
+
+use crate::apply::object;
+use crate::apply::transaction::{Stop, Transaction, malformed};
+use crate::operation::{Guard, Operation};
+use crate::outcome::Refusal;
+use crate::rows::access_key::AccessKeyRow;
+use crate::rows::bucket::BucketRow;
+use crate::source::RowSource;
+
+/// Checks the operation's guard, if it has one, and returns the operation to apply.
+pub(crate) fn check<'o, S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    operation: &'o Operation,
+) -> Result<&'o Operation, Stop> {
+    let Operation::Guarded(guard, inner) = operation else { return Ok(operation) };
+    if holds(rows, guard)? { Ok(inner) } else { Err(Refusal::AuthorizationChanged.into()) }
+}
+
+fn holds<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, guard: &Guard) -> Result<bool, Stop> {
+    if let Some(access_key) = &guard.access_key
+        && rows.get::<AccessKeyRow>(access_key)?.is_none()
+    {
+        return Ok(false);
+    }
+    let Some(bucket) = guard.bucket else {
+        return if guard.object.is_some() { Err(malformed("an object guard without a bucket")) } else { Ok(true) };
+    };
+    let row = rows.get::<BucketRow>(&bucket)?.ok_or(Refusal::NoSuchBucket)?;
+    if row.access_changed.is_some_and(|changed| changed > guard.decided_at) {
+        return Ok(false);
+    }
+    let Some(expected) = &guard.object else { return Ok(true) };
+    Ok(expected.matches(object::select(rows, bucket, &expected.key, expected.version)?.as_deref()))
+}
