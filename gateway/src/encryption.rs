@@ -5,13 +5,15 @@
 //!                                                          +-> encrypts its extents, where their names are given
 //! row -> opened with the customer's key or a master key -> decrypts its extents, behind every check
 //! ```
-//! Drives, the log and repair see what is encrypted and no key. The tag of an object stays the MD5 of its plain bytes.
+//! Drives, the log and repair see what is encrypted and no key.
 //!
 //! - [`asked`]: what headers say, and what buckets say for those that say nothing
 //! - [`said`]: what answers say
+//! - [`digests`]: ETags and checksums, which are stored encrypted too
 //! - [`keys`]: customers' keys and master keys
 
 pub mod asked;
+pub mod digests;
 pub mod keys;
 pub mod said;
 

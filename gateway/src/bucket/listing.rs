@@ -56,7 +56,12 @@ pub fn owner_by(acl: Option<&Acl>, of_bucket: &Owner) -> Owner {
 impl Asked<'_> {
     fn page(self, core: &Core, decision: &Decision) -> Result<Page, Fault> {
         let (view, bucket) = (decision.view().clone(), decision.bucket());
-        let ListPage { entries, next } = query::list(&view, &self.request(bucket))?;
+        let ListPage { mut entries, next } = query::list(&view, &self.request(bucket))?;
+        for entry in &mut entries {
+            if let ListEntry::Object { row, .. } = entry {
+                core.data_keys.reveal_etag(row);
+            }
+        }
         let url = self.url || !entries.iter().all(|entry| names::fits_xml(name_of(entry)));
         Ok(Page { url, entries, next, view, owner: self.owner.then(|| core.owner_of(&decision.target().row)) })
     }

@@ -33,7 +33,12 @@ pub fn list(
     let (view, bucket) = (decision.view(), decision.bucket());
     let marker = Marker { key: given(input.key_marker.as_deref()), version: input.version_id_marker.as_deref() };
     let start_after = marker.start(view, bucket, prefix, delimiter)?;
-    let page = query::list_versions(view, &VersionRequest { bucket, prefix, delimiter, start_after, limit })?;
+    let mut page = query::list_versions(view, &VersionRequest { bucket, prefix, delimiter, start_after, limit })?;
+    for entry in &mut page.entries {
+        if let VersionEntry::Version { row, .. } = entry {
+            core.data_keys.reveal_etag(row);
+        }
+    }
     let url = url || !page.entries.iter().all(|entry| names::fits_xml(name_of(entry)));
     let mut output = shown(&core.owner_of(&decision.target().row), view, page, url)?;
     output.prefix = Some(encoded(prefix, url));

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use cairn_core::VersionId;
 use cairn_core::units::{MANIFEST_PAGE_PARTS_MAX, MIB, OBJECT_BYTES_MAX, PARTS_MAX};
-use cairn_machine::operation::{ChosenPart, Conditions, Guard, Operation};
+use cairn_machine::operation::{ChosenPart, Conditions, Guard, Operation, VersionChoice};
 use cairn_machine::rows::encryption::Encryption;
 use cairn_machine::rows::object::{Attributes, Checksum, ChecksumKind, Etag, ObjectRow};
 use cairn_machine::rows::upload::UploadRow;
@@ -35,6 +35,7 @@ use crate::access::scheme;
 use crate::authority::authorized::Authorized;
 use crate::bucket::url_encoding;
 use crate::encryption::asked::{CustomerKey, OF_CUSTOMER, judge_repeated};
+use crate::encryption::digests::DigestView;
 use crate::encryption::said::{Said, headers_of_customer};
 use crate::fault::Fault;
 use crate::front::Core;
@@ -184,14 +185,17 @@ impl Completion {
         let decision = authorized.decide().await?;
         let (view, bucket, named, guard) = (decision.view(), decision.bucket(), named(&decision)?, decision.guard()?);
         let Some(row) = query::upload(view, bucket, &named.key, named.upload)? else {
-            return self.completed_before(view, &named);
+            return self.completed_before(core, view, &named);
         };
-        self.judge_encryption(core, &row)?;
-        let judged = self.judge(view, &named, &row)?;
+        let digests = self.judge_encryption(core, &row)?;
+        let mut judged = self.judge(view, &named, &row, &digests)?;
         drop(decision);
-        let (etag, checksum) = (judged.etag, judged.checksum.clone());
+        let (etag, checksum) = (judged.etag, judged.checksum.take());
+        (judged.etag, judged.checksum) = digests.stored(etag, checksum.clone());
+        let target = (bucket, &named.key, VersionChoice::Newest);
+        let conditions = core.stored_conditions(self.conditions.clone(), target, row.encryption.is_some()).await?;
         let key = named.key.clone();
-        match self.commit(core, guard, named, judged).await? {
+        match self.commit(core, guard, named, judged, &conditions).await? {
             Outcome::Put { version, null, .. } => Ok(CompleteMultipartUploadOutput {
                 expiration: core.expiration_of_new(bucket, &key, version).await,
                 ..self.output((version, null), &etag, checksum.as_ref(), row.encryption.as_ref())
@@ -205,31 +209,39 @@ impl Completion {
     }
 
     /// What is answered where there is no such upload any more: what was answered when it was completed, if it was.
-    fn completed_before(&self, view: &View, named: &Named) -> Result<CompleteMultipartUploadOutput, Fault> {
+    fn completed_before(
+        &self,
+        core: &Core,
+        view: &View,
+        named: &Named,
+    ) -> Result<CompleteMultipartUploadOutput, Fault> {
         let newest = query::newest(view, named.bucket, &named.key)?;
         let completed = newest.as_ref().and_then(|row| Some((row, row.object()?.0)));
         match completed {
             Some((ObjectRow { version, null, .. }, attributes)) if attributes.upload == Some(named.upload) => {
                 let Attributes { etag, checksum, encryption, .. } = attributes;
-                Ok(self.output((*version, *null), etag, checksum.as_ref(), encryption.as_ref()))
+                let digests = core.data_keys.digest_view(encryption.as_ref(), self.customer.as_ref());
+                let (etag, checksum) = (digests.etag(*etag), digests.checksum(checksum.clone()));
+                Ok(self.output((*version, *null), &etag, checksum.as_ref(), encryption.as_ref()))
             }
             _ => Err(no_such_upload()),
         }
     }
 
-    /// As on AWS the customer's key need not come again unless a checksum was asked for when the upload began. One that comes must be the
-    /// one that the parts have.
-    fn judge_encryption(&self, core: &Core, upload: &UploadRow) -> Result<(), Fault> {
+    /// As on AWS the customer's key need not come again unless a checksum was asked for when the upload began, or is sent now. One that comes must be the
+    /// one that the parts have. Without it the parts' checksums cannot be combined, and the object has none.
+    fn judge_encryption(&self, core: &Core, upload: &UploadRow) -> Result<DigestView, Fault> {
         let kept = upload.encryption.as_ref();
         judge_repeated(&self.headers, kept)?;
-        if self.customer.is_none() && upload.checksum.is_none() {
-            return Ok(());
+        let needs_checksum = upload.checksum.is_some() || self.checksum.is_some() || self.checksum_type.is_some();
+        if kept.is_some_and(|kept| kept.master.is_none()) && self.customer.is_none() && !needs_checksum {
+            return Ok(DigestView::Locked);
         }
-        core.data_keys.judge(kept, self.customer.as_ref())
+        Ok(DigestView::new(kept, core.data_keys.open(kept, self.customer.as_ref())?.as_ref()))
     }
 
     /// Compares what the client says with what is there.
-    fn judge(&self, view: &View, named: &Named, upload: &UploadRow) -> Result<Judged, Fault> {
+    fn judge(&self, view: &View, named: &Named, upload: &UploadRow, digests: &DigestView) -> Result<Judged, Fault> {
         let mut chosen = Vec::with_capacity(self.parts.len());
         let mut checksums = Vec::with_capacity(self.parts.len());
         let mut md5 = Md5::new();
@@ -240,21 +252,22 @@ impl Completion {
             for (number, row) in rows {
                 behind = number;
                 let Some(asked) = wanted.next_if(|asked| asked.number <= number) else { continue };
+                let part_md5 = digests.etag(Etag { md5: row.md5, parts: None }).md5;
+                let part_checksum = digests.checksum(row.checksum);
+                // Without the key only the ETag can be compared. It identifies a part whose checksum was verified on upload.
+                let asked_checksum = asked.checksum.as_ref().filter(|_| !matches!(digests, DigestView::Locked));
                 let same = asked.number == number
-                    && asked.md5 == Some(row.md5)
-                    && asked
-                        .checksum
-                        .as_ref()
-                        .is_none_or(|(kind, said)| checksum::is(row.checksum.as_ref(), *kind, said));
+                    && asked.md5 == Some(part_md5)
+                    && asked_checksum.is_none_or(|(kind, said)| checksum::is(part_checksum.as_ref(), *kind, said));
                 if !same {
                     return Err(invalid_part().into());
                 }
                 if row.size < PART_BYTES_MIN && wanted.peek().is_some() {
                     return Err(s3_error!(EntityTooSmall).into());
                 }
-                md5.update(row.md5);
+                md5.update(part_md5);
                 chosen.push(ChosenPart { number, version: row.version });
-                checksums.push((row.checksum, row.size));
+                checksums.push((part_checksum, row.size));
             }
             if !more && wanted.peek().is_some() {
                 return Err(invalid_part().into());
@@ -296,7 +309,14 @@ impl Completion {
     }
 
     /// Fills a manifest with the parts and makes it the object.
-    async fn commit(&self, core: &Core, guard: Guard, named: Named, judged: Judged) -> Result<Outcome, Fault> {
+    async fn commit(
+        &self,
+        core: &Core,
+        guard: Guard,
+        named: Named,
+        judged: Judged,
+        conditions: &Conditions,
+    ) -> Result<Outcome, Fault> {
         let client = &core.stripes.client;
         let mut manifest = PendingManifest::begin(client);
         let mut pages = judged.chosen.chunks(MANIFEST_PAGE_PARTS_MAX);
@@ -313,7 +333,7 @@ impl Completion {
                     manifest: manifest.id(),
                     etag: judged.etag,
                     checksum: judged.checksum.clone(),
-                    conditions: self.conditions.clone(),
+                    conditions: conditions.clone(),
                     session: manifest.session(),
                 }));
             }

@@ -11,6 +11,7 @@ use super::{Found, checksum, find, initiator};
 use crate::authority::decision::Decision;
 use crate::bucket::listing;
 use crate::encryption::asked::{CustomerKey, OF_CUSTOMER};
+use crate::encryption::digests::DigestView;
 use crate::fault::Fault;
 use crate::front::Core;
 use crate::names;
@@ -38,9 +39,11 @@ pub fn list(
         .into());
     }
     let (view, Found { named, row }) = (decision.view(), find(decision)?);
-    if let Some(sent) = CustomerKey::of_headers(headers, &OF_CUSTOMER)? {
-        core.data_keys.judge(row.encryption.as_ref(), Some(&sent))?;
+    let customer = CustomerKey::of_headers(headers, &OF_CUSTOMER)?;
+    if customer.is_some() {
+        core.data_keys.judge(row.encryption.as_ref(), customer.as_ref())?;
     }
+    let digests = core.data_keys.digest_view(row.encryption.as_ref(), customer.as_ref());
     // Behind the greatest number there is nothing.
     let behind = u16::try_from(marker).unwrap_or(u16::MAX);
     let (parts, more) = match limit {
@@ -61,7 +64,7 @@ pub fn list(
         next_part_number_marker: Some(next),
         max_parts: Some(max_parts),
         is_truncated: Some(more),
-        parts: Some(parts.into_iter().map(shown).collect()),
+        parts: Some(parts.into_iter().map(|part| shown(part, &digests)).collect()),
         initiator: Some(initiator(&row, &owner)),
         owner: Some(listing::owner_by(row.acl.as_ref(), &owner)),
         storage_class: Some(storage_class::shown(view, row.profile, &row.headers)?.into()),
@@ -71,15 +74,15 @@ pub fn list(
     })
 }
 
-fn shown((number, row): (u16, PartRow)) -> Part {
+fn shown((number, row): (u16, PartRow), digests: &DigestView) -> Part {
     let mut part = Part {
         part_number: Some(i32::from(number)),
-        e_tag: Some(names::etag(&Etag { md5: row.md5, parts: None })),
+        e_tag: Some(names::etag(&digests.etag(Etag { md5: row.md5, parts: None }))),
         last_modified: Some(names::timestamp(row.modified)),
         size: Some(i64::try_from(row.size).expect("a part has at most 5 GiB")),
         ..Part::default()
     };
-    if let Some(checksum) = &row.checksum {
+    if let Some(checksum) = &digests.checksum(row.checksum) {
         names::listed_checksum(checksum, &mut part);
     }
     part

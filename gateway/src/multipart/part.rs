@@ -12,6 +12,7 @@ use s3s::{S3Request, s3_error};
 use super::{Found, Named, checksum, find};
 use crate::authority::authorized::Authorized;
 use crate::encryption::asked::{CustomerKey, OF_CUSTOMER, judge_repeated};
+use crate::encryption::digests::DigestView;
 use crate::encryption::said::{Said, SaysEncryption};
 use crate::fault::Fault;
 use crate::front::Core;
@@ -35,15 +36,16 @@ pub async fn upload(
     let (Found { named, row }, guard) = (find(&decision)?, decision.guard()?);
     drop(decision);
     let (cipher, said) = opened(core, &row, &headers)?;
+    let digests = DigestView::new(row.encryption.as_ref(), cipher.as_ref());
     let body = match checksum::of_part(row.checksum, body.promises().named_kind())? {
         Some(kind) => body.or_kind(kind),
         None => body,
     };
     let Stored { etag, checksum, .. } =
         store_as_part(core, (&mut authorized, guard), body, named, number, (row.profile, cipher)).await?;
-    let mut output = UploadPartOutput { e_tag: Some(names::etag(&etag)), ..UploadPartOutput::default() };
+    let mut output = UploadPartOutput { e_tag: Some(names::etag(&digests.etag(etag))), ..UploadPartOutput::default() };
     output.say_encryption(said);
-    if let Some(checksum) = &checksum {
+    if let Some(checksum) = &digests.checksum(checksum) {
         names::part_checksum(checksum, &mut output);
     }
     Ok(output)

@@ -29,6 +29,7 @@ use super::part::{opened, store_as_part};
 use super::{Found as Upload, Named, find};
 use crate::authority::authorized::Authorized;
 use crate::digest::{BodyHasher, Digests, KIND_DEFAULT, Promises};
+use crate::encryption::digests::DigestView;
 use crate::encryption::said::SaysEncryption;
 use crate::fault::Fault;
 use crate::front::Core;
@@ -114,6 +115,7 @@ impl Copy {
         let (found, guard) = (self.source.find(core, &decision)?, decision.guard()?);
         drop(decision);
         let (cipher, said) = opened(core, &upload, authorized.headers())?;
+        let digests = DigestView::new(upload.encryption.as_ref(), cipher.as_ref());
         let of_source = self.source.cipher(core, &found)?;
         let range = self.bytes(found.attributes.size)?;
         let copy_source_version_id = found.version_id.clone();
@@ -133,11 +135,11 @@ impl Copy {
             other => return Err(unexpected("the copy of a part", &other)),
         };
         let mut result = CopyPartResult {
-            e_tag: Some(names::etag(&etag)),
+            e_tag: Some(names::etag(&digests.etag(etag))),
             last_modified: Some(names::timestamp(modified)),
             ..CopyPartResult::default()
         };
-        if let Some(checksum) = &checksum {
+        if let Some(checksum) = &digests.checksum(checksum) {
             names::copied_checksum(checksum, &mut result);
         }
         let mut output = UploadPartCopyOutput {

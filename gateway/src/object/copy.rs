@@ -18,7 +18,7 @@
 
 use cairn_core::units::PUT_BYTES_MAX;
 use cairn_core::{BucketId, DataKey};
-use cairn_machine::operation::{Conditions, EtagCondition, NewContent};
+use cairn_machine::operation::{Conditions, EtagCondition, NewContent, VersionChoice};
 use cairn_machine::rows::encryption::Encryption;
 use cairn_machine::rows::object::{Attributes, Checksum, ChecksumKind, ContentHeaders};
 use cairn_machine::{Outcome, Refusal};
@@ -38,6 +38,7 @@ use crate::authority::decision::Decision;
 use crate::digest::{self, Running};
 use crate::encryption::SealedKey;
 use crate::encryption::asked::{CustomerKey, OF_SOURCE, Wish};
+use crate::encryption::digests::{DigestKey, DigestView};
 use crate::encryption::said::{Said, SaysEncryption};
 use crate::fault::Fault;
 use crate::front::Core;
@@ -82,13 +83,13 @@ impl Source {
             .into(),
             fault => fault,
         })?;
-        self.conditions.judge(&found.attributes.etag, found.modified, core.clock.wall()).map_err(
-            |fault| match fault {
+        self.conditions
+            .judge(&core.data_keys.shown_etag(&found.attributes), found.modified, core.clock.wall())
+            .map_err(|fault| match fault {
                 // What a reader has already need not be sent again; what was to be copied was not.
                 Fault::NotModified { .. } => Fault::PreconditionFailed,
                 fault => fault,
-            },
-        )?;
+            })?;
         Ok(found)
     }
 }
@@ -177,12 +178,16 @@ impl Copy {
         drop(decision);
         let source = Opened { cipher: self.source.cipher(core, &found)?, found };
         let (cipher, encryption, said) = SealedKey::parts(self.key_of_copy(core, &source, bucket)?);
+        let digests = DigestView::new(encryption.as_ref(), cipher.as_ref());
         let attributes = Attributes { encryption, ..self.attributes(&source.found, bucket)? };
         // What is put in place of an object while that is copied onto itself came later, and stays: the copy looks again.
         let guarded = in_place && self.conditions.is_empty();
         let conditions = match guarded {
             true => Conditions { if_match: Some(EtagCondition::OneOf(vec![attributes.etag])), ..Conditions::default() },
-            false => self.conditions.clone(),
+            false => {
+                let target = (bucket, &key, VersionChoice::Newest);
+                core.stored_conditions(self.conditions.clone(), target, cipher.is_some()).await?
+            }
         };
         let all = 0..attributes.size;
         let alike = source.cipher.is_some() == cipher.is_some();
@@ -202,11 +207,11 @@ impl Copy {
             other => return Err(unexpected("a COPY", &other)),
         };
         let mut result = CopyObjectResult {
-            e_tag: Some(names::etag(&etag)),
+            e_tag: Some(names::etag(&digests.etag(etag))),
             last_modified: Some(names::timestamp(modified)),
             ..CopyObjectResult::default()
         };
-        if let Some(checksum) = &checksum {
+        if let Some(checksum) = &digests.checksum(checksum) {
             names::copy_checksum(checksum, &mut result);
         }
         let mut output = CopyObjectOutput {
@@ -253,7 +258,12 @@ impl Copy {
         if let Some(wanted) = self.checksum
             && attributes.checksum.as_ref().is_none_or(|kept| kept.kind != wanted || kept.parts.is_some())
         {
-            attributes.checksum = Some(checksum_of(core, source, wanted).await?);
+            let digest_key = source.cipher.as_ref().map(DigestKey::of);
+            let checksum = checksum_of(core, source, wanted).await?;
+            attributes.checksum = Some(match digest_key {
+                Some(key) => key.encrypt_checksum(checksum),
+                None => checksum,
+            });
         }
         let (etag, checksum) = (attributes.etag, attributes.checksum.clone());
         let purpose = Purpose::Object { attributes, conditions };

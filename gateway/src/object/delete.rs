@@ -96,6 +96,7 @@ pub async fn delete(
     let modified = input.if_match_last_modified_time.as_ref();
     let conditions = preconditions::of_delete(input.if_match.as_ref(), input.if_match_size, modified)?;
     let bypass = lock::bypass(input.bypass_governance_retention);
+    let conditions = core.stored_conditions(conditions, (bucket, &key, version), false).await?;
     let deletion = Deletion { bucket, key, named: input.version_id, version, conditions, bypass };
     let outcome = authorized.propose(|_| Ok(deletion.operation())).await?;
     let Done { version_id, marker } = deletion.done(core, outcome).await?;
@@ -123,7 +124,7 @@ pub async fn delete_many(
             pending.iter().for_each(|object| report.failed(object, &error));
             break;
         }
-        for batch in authorize_each(&mut authorized, std::mem::take(&mut pending), bypass, &mut report).await? {
+        for batch in authorize_each(core, &mut authorized, std::mem::take(&mut pending), bypass, &mut report).await? {
             pending.extend(report.propose(core, batch).await?);
         }
     }
@@ -135,6 +136,7 @@ type Batch = Vec<(ObjectIdentifier, Deletion, Guard)>;
 
 /// Authorizes each key by itself, and reports those that are malformed or denied.
 async fn authorize_each(
+    core: &Core,
     authorized: &mut Authorized,
     objects: Vec<ObjectIdentifier>,
     bypass: Option<Bypass>,
@@ -172,6 +174,7 @@ async fn authorize_each(
         }
         bytes += weight;
         let named = object.version_id.clone();
+        let conditions = core.stored_conditions(conditions, (bucket, &key, version), false).await?;
         batch.push((object, Deletion { bucket, key, named, version, conditions, bypass }, guard));
     }
     batches.push(batch);

@@ -16,6 +16,7 @@ use super::{range, storage_class};
 use crate::authority::decision::Decision;
 use crate::encryption;
 use crate::encryption::asked::{CustomerKey, OF_CUSTOMER};
+use crate::encryption::digests::DigestView;
 use crate::fault::Fault;
 use crate::front::Core;
 use crate::mended::{AsSent, Texts};
@@ -39,12 +40,13 @@ pub async fn read(
 ) -> Result<(HeaderMap, Option<StreamingBlob>), Fault> {
     let customer = CustomerKey::of_headers(asked.headers, &OF_CUSTOMER)?;
     let number = asked.part.map(part::number).transpose()?;
-    let found = decision.object()?;
+    let mut found = decision.object()?;
     let newest = decision.target().version_id().is_none();
     drop(decision);
+    let digests = found.reveal_digests(&core.data_keys, customer.as_ref());
     let encrypted = found.attributes.encryption.as_ref();
     core.data_keys.judge(encrypted, customer.as_ref())?;
-    let (range, mut said) = decide(core, &found, newest, number, asked)?;
+    let (range, mut said) = decide(core, &found, &digests, newest, number, asked)?;
     said.encryption(&encryption::said::Said::of(encrypted, customer.as_ref()))?;
     if !asked.with_bytes {
         return Ok((said.0, None));
@@ -57,6 +59,7 @@ pub async fn read(
 fn decide(
     core: &Core,
     found: &Found,
+    digests: &DigestView,
     newest: bool,
     number: Option<u16>,
     asked: Asked<'_>,
@@ -68,7 +71,7 @@ fn decide(
     if sent.is_some() && number.is_some() {
         return Err(part::not_with_a_range());
     }
-    let part = number.map(|number| part::find(found, number)).transpose()?;
+    let part = number.map(|number| part::find(found, digests, number)).transpose()?;
     let sent = sent.filter(|_| preconditions::range_applies(asked.headers, &etag, *modified));
     let range = match &part {
         Some(part) => part.range.clone(),

@@ -13,6 +13,7 @@ use super::lookup::Found;
 use super::storage_class;
 use crate::authority::decision::Decision;
 use crate::encryption::asked::{CustomerKey, OF_CUSTOMER};
+use crate::encryption::digests::DigestView;
 use crate::fault::Fault;
 use crate::front::Core;
 use crate::names;
@@ -63,9 +64,10 @@ pub fn attributes(
 ) -> Result<GetObjectAttributesOutput, Fault> {
     let S3Request { input, headers, .. } = request;
     let wanted = Wanted::from_headers(&headers)?;
-    let found = decision.object()?;
-    let Found { attributes, modified, version_id, .. } = &found;
+    let mut found = decision.object()?;
     let customer = CustomerKey::of_headers(&headers, &OF_CUSTOMER)?;
+    let digests = found.reveal_digests(&core.data_keys, customer.as_ref());
+    let Found { attributes, modified, version_id, .. } = &found;
     core.data_keys.judge(attributes.encryption.as_ref(), customer.as_ref())?;
     let mut output = GetObjectAttributesOutput {
         last_modified: Some(names::timestamp(*modified)),
@@ -79,7 +81,7 @@ pub fn attributes(
         output.checksum = attributes.checksum.as_ref().map(said);
     }
     if wanted.parts {
-        output.object_parts = parts(&found, input.part_number_marker, input.max_parts)?;
+        output.object_parts = parts(&found, &digests, input.part_number_marker, input.max_parts)?;
     }
     if wanted.class {
         output.storage_class = Some(storage_class::shown(&found.view, attributes.profile, &attributes.headers)?.into());
@@ -94,7 +96,12 @@ pub fn attributes(
 const PARTS_MAX: i32 = 1000;
 
 /// A page of an object's parts; `None` for one that was not uploaded in parts.
-fn parts(found: &Found, marker: Option<i32>, max: Option<i32>) -> Result<Option<GetObjectAttributesParts>, Fault> {
+fn parts(
+    found: &Found,
+    digests: &DigestView,
+    marker: Option<i32>,
+    max: Option<i32>,
+) -> Result<Option<GetObjectAttributesParts>, Fault> {
     let (marker, max) = (marker.unwrap_or(0), max.unwrap_or(PARTS_MAX).min(PARTS_MAX));
     let (Ok(after), Ok(limit)) = (u16::try_from(marker), usize::try_from(max)) else {
         return Err(s3_error!(InvalidArgument, "Neither a part number nor a number of parts can be negative.").into());
@@ -108,13 +115,13 @@ fn parts(found: &Found, marker: Option<i32>, max: Option<i32>) -> Result<Option<
         max_parts: Some(max),
         next_part_number_marker: Some(last),
         part_number_marker: Some(marker),
-        parts: Some(parts.iter().map(part).collect()),
+        parts: Some(parts.iter().map(|stored| part(stored, digests)).collect()),
         total_parts_count: Some(i32::from(count)),
     }))
 }
 
-fn part(part: &ObjectPart) -> SaidPart {
-    let checksum = part.checksum.as_ref().map(said).unwrap_or_default();
+fn part(part: &ObjectPart, digests: &DigestView) -> SaidPart {
+    let checksum = digests.checksum(part.checksum.clone()).as_ref().map(said).unwrap_or_default();
     SaidPart {
         checksum_crc32: checksum.checksum_crc32,
         checksum_crc32c: checksum.checksum_crc32c,

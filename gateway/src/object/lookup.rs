@@ -7,6 +7,9 @@ use cairn_metadata::{View, query};
 
 use super::read::Readable;
 use crate::authority::decision::Target;
+use crate::encryption::DataKeys;
+use crate::encryption::asked::CustomerKey;
+use crate::encryption::digests::DigestView;
 use crate::fault::Fault;
 use crate::names;
 
@@ -32,6 +35,13 @@ pub struct Found {
 }
 
 impl Found {
+    /// Replaces the stored ETag and checksum with those that a client sees. Returns the view for the checksums of the parts.
+    pub fn reveal_digests(&mut self, keys: &DataKeys, customer: Option<&CustomerKey>) -> DigestView {
+        let digests = keys.digest_view(self.attributes.encryption.as_ref(), customer);
+        digests.reveal(&mut self.attributes);
+        digests
+    }
+
     /// Its bytes, which are encrypted with this.
     pub fn readable(self, cipher: Option<DataKey>) -> Readable {
         Readable { view: self.view, content: self.content, cipher }

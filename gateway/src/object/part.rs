@@ -7,6 +7,7 @@ use cairn_metadata::query;
 use s3s::{S3Error, S3ErrorCode, s3_error};
 
 use super::lookup::Found;
+use crate::encryption::digests::DigestView;
 use crate::fault::Fault;
 
 /// The highest number that a part may have.
@@ -31,8 +32,8 @@ pub fn number(sent: i32) -> Result<u16, Fault> {
     })
 }
 
-/// A part of a version. One that was not uploaded in parts is its own first part.
-pub fn find(found: &Found, number: u16) -> Result<Part, Fault> {
+/// A part of a version. One that was not uploaded in parts is its own first part. The version's own digests must have been revealed.
+pub fn find(found: &Found, digests: &DigestView, number: u16) -> Result<Part, Fault> {
     let attributes = &found.attributes;
     let Some(parts) = query::parts(&found.view, &found.content, number - 1, 1)? else {
         return match number {
@@ -42,7 +43,11 @@ pub fn find(found: &Found, number: u16) -> Result<Part, Fault> {
     };
     // The one that follows the number before, which is another where this number was left out.
     let part = parts.parts.into_iter().find(|part| part.number == number).ok_or_else(not_satisfiable)?;
-    Ok(Part { range: part.offset..part.offset + part.size, checksum: part.checksum, of: Some(parts.count) })
+    Ok(Part {
+        range: part.offset..part.offset + part.size,
+        checksum: digests.checksum(part.checksum),
+        of: Some(parts.count),
+    })
 }
 
 /// A part number and a range cannot both say which bytes are meant.

@@ -2,6 +2,7 @@
 
 use cairn_core::VersionId;
 use cairn_machine::Outcome;
+use cairn_machine::operation::VersionChoice;
 use cairn_machine::rows::encryption::Encryption;
 use cairn_machine::rows::object::Attributes;
 use http::{Extensions, HeaderMap};
@@ -16,6 +17,7 @@ use super::upload::{LengthAtEnd, Upload, trailers};
 use super::{lock, preconditions, storage_class};
 use crate::authority::authorized::Authorized;
 use crate::encryption::SealedKey;
+use crate::encryption::digests::DigestView;
 use crate::fault::Fault;
 use crate::front::Core;
 use crate::outcome::unexpected;
@@ -49,6 +51,9 @@ pub async fn put(
     drop(decision);
     let named = key.clone();
     let (cipher, encryption, encrypted) = SealedKey::parts(sealed);
+    let digests = DigestView::new(encryption.as_ref(), cipher.as_ref());
+    let conditions =
+        core.stored_conditions(conditions, (bucket, &key, VersionChoice::Newest), cipher.is_some()).await?;
     let weight = described.weight() + encryption.as_ref().map_or(0, Encryption::weight);
     let to = Destination { bucket, key, profile, part: None, cipher, weight, guard, acl };
     let purpose = move |size, etag, checksum| Purpose::Object {
@@ -57,7 +62,7 @@ pub async fn put(
     };
     let Stored { outcome, etag, checksum } = store::store(core, &mut authorized, upload, to, purpose).await?;
     let (version, null) = version_of(outcome)?;
-    let mut said = Said::tagged(&etag)?;
+    let mut said = Said::tagged(&digests.etag(etag))?;
     said.text(header::X_AMZ_EXPIRATION, core.expiration_of_new(bucket, &named, version).await.as_deref())?;
     said.text(header::X_AMZ_VERSION_ID, (!null).then(|| version.to_string()).as_deref())?;
     if let Some(size) = size {
@@ -65,7 +70,7 @@ pub async fn put(
         said.0.insert(header::X_AMZ_OBJECT_SIZE, size.into());
     }
     said.encryption(&encrypted)?;
-    if let Some(checksum) = &checksum {
+    if let Some(checksum) = &digests.checksum(checksum) {
         said.checksum(checksum, false)?;
     }
     Ok(said.0)

@@ -21,6 +21,7 @@ use super::purpose::{Destination, Purpose};
 use super::upload::Upload;
 use crate::authority::authorized::Authorized;
 use crate::digest::BodyHasher;
+use crate::encryption::digests::DigestKey;
 use crate::fault::Fault;
 use crate::front::Core;
 
@@ -29,9 +30,9 @@ use crate::front::Core;
 pub struct Stored {
     /// What came of it: an effect, and no refusal.
     pub outcome: Outcome,
-    /// What clients compare.
+    /// The ETag in its stored form, which is encrypted if the body is.
     pub etag: Etag,
-    /// The checksum that is kept.
+    /// The checksum in its stored form.
     pub checksum: Option<Checksum>,
 }
 
@@ -56,12 +57,23 @@ pub async fn store(
     to: Destination,
     purpose: impl FnOnce(u64, Etag, Option<Checksum>) -> Purpose + Clone + Send + 'static,
 ) -> Result<Stored, Fault> {
-    let stored = match upload.left() {
+    let key = to.cipher.as_ref().map(DigestKey::of);
+    let encrypt = move |etag, checksum: Option<Checksum>| match &key {
+        None => (etag, checksum),
+        Some(key) => (key.encrypt_etag(etag), checksum.map(|checksum| key.encrypt_checksum(checksum))),
+    };
+    let encrypt_result = encrypt.clone();
+    let purpose = move |size, etag, checksum| {
+        let (etag, checksum) = encrypt(etag, checksum);
+        purpose(size, etag, checksum)
+    };
+    let Stored { outcome, etag, checksum } = match upload.left() {
         0 => empty(core, authorized, upload, to, purpose).await?,
         1..=PACKED_BYTES_MAX => small(core, authorized, upload, to, purpose).await?,
         _ => Box::pin(streamed(core, authorized, upload, to, purpose)).await?,
     };
-    stored.accepted()
+    let (etag, checksum) = encrypt_result(etag, checksum);
+    Stored { outcome, etag, checksum }.accepted()
 }
 
 /// Commits an object or part that needs no new stripe.

@@ -12,6 +12,7 @@ mod configurations;
 mod copies;
 mod cors;
 mod crowds;
+mod encrypted_digests;
 mod encryption;
 mod forms;
 mod keys;

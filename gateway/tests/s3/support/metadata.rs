@@ -7,6 +7,7 @@ use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::units::MIB;
 use cairn_core::{ClusterId, DriveId, Entropy, NodeId};
+use cairn_journal::Files as _;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFiles};
 use cairn_machine::Operation;
 use cairn_machine::rows::session::SessionKind;
@@ -17,10 +18,28 @@ use cairn_rows::{MemoryOverlays, RowsOptions};
 /// What must live as long as the client.
 pub struct Kept {
     node: MetadataNode,
-    _files: FaultyFiles,
+    files: FaultyFiles,
 }
 
 impl Kept {
+    /// The content of every file on the drives: the log and the runs.
+    pub fn file_contents(&self) -> Vec<Vec<u8>> {
+        let (mut contents, mut dirs) = (Vec::new(), Vec::from_iter((0..LOG_DRIVES).map(dir)));
+        while let Some(dir) = dirs.pop() {
+            for entry in self.files.list(&dir).unwrap() {
+                if entry.is_dir {
+                    dirs.push(dir.join(entry.name));
+                } else {
+                    let file = self.files.open(&dir.join(entry.name)).unwrap();
+                    let mut bytes = vec![0; file.len().unwrap() as usize];
+                    file.read_exact_at(&mut bytes, 0).unwrap();
+                    contents.push(bytes);
+                }
+            }
+        }
+        contents
+    }
+
     /// From here on the log answers nobody. The rows that are here can still be read.
     pub async fn end_log(&self) {
         self.node.clone().close().await.unwrap();
@@ -62,5 +81,5 @@ pub async fn start(node: NodeId, form: Operation, function: u8) -> (Client, Kept
     voter.form(form).await.unwrap();
     voter.ready().await.unwrap();
     let client = voter.client(SessionKind::Gateway).await.unwrap();
-    (client, Kept { node: voter, _files: faulty })
+    (client, Kept { node: voter, files: faulty })
 }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::{SeededEntropy, SystemEntropy};
 use cairn_core::units::MIB;
-use cairn_core::{BucketName, ClusterId, DriveId, Geometry, NodeId};
+use cairn_core::{BucketName, ChunkStore as _, ClusterId, DriveId, Geometry, NodeId};
 use cairn_erasure::CodingPool;
 use cairn_erasure::testing::{DriveFault, FaultLog, MemoryDrives};
 use cairn_gateway::{AdminApi, Gateway, GatewayConfig, SecretSealer, Surroundings};
@@ -143,6 +143,18 @@ impl Server {
     pub fn check(&self) {
         let violations = cairn_machine::check::check(&self.metadata.read_stale()).unwrap();
         assert!(violations.is_empty(), "{violations:#?}");
+    }
+
+    /// The content of every chunk, tables of contents included.
+    pub async fn chunk_contents(&self) -> Vec<Vec<u8>> {
+        let mut contents = Vec::new();
+        for drive in self.drives.drives.ids().into_iter().map(|id| self.drives.drive(id)) {
+            for name in drive.names() {
+                let length = drive.head(name).await.unwrap().length();
+                contents.push(drive.get(name, 0..length).await.unwrap().into_blocks().to_vec());
+            }
+        }
+        contents
     }
 
     /// How many rows a table has.
