@@ -64,6 +64,17 @@ pub enum AskError {
     },
 }
 
+impl AskError {
+    /// Whether another node may succeed. A node that reaches a majority and no leader may just have been removed from the voters.
+    pub fn is_worth_another_node(&self) -> bool {
+        match self {
+            Self::Silent { .. } | Self::Refused { status: 500.., .. } => true,
+            Self::NoQuorum(report) => !report.quorum.is_lost(),
+            _ => false,
+        }
+    }
+}
+
 /// An error as the administration says it.
 #[derive(Deserialize)]
 struct Failure {
@@ -148,7 +159,7 @@ pub async fn first_of<'t>(
         match ask(target, question, clock).await {
             // A node's own explanation is worth more than the silence of another.
             Err(error @ AskError::Silent { .. }) => last = last.or(Some(error)),
-            Err(error @ AskError::Refused { status: 500.., .. }) => last = Some(error),
+            Err(error) if error.is_worth_another_node() => last = Some(error),
             answer => return Ok((target, answer?)),
         }
     }

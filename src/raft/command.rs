@@ -5,7 +5,7 @@ use std::fmt::Write;
 use cairn_core::clock::SystemClock;
 
 use super::{Change, RAFT_PATH, RaftStatus};
-use crate::ask::{self, AskError, Failover, Question, Target};
+use crate::ask::{self, Failover, Question, Target};
 use crate::cli::AdminArgs;
 
 /// Locks that end so much later than the calendar says are worth a line.
@@ -52,7 +52,7 @@ async fn leader(targets: &[Target]) -> anyhow::Result<(&Target, RaftStatus)> {
                 }
                 follower.get_or_insert((target, status));
             }
-            Err(error @ (AskError::Silent { .. } | AskError::Refused { status: 500.., .. })) => last = Some(error),
+            Err(error) if error.is_worth_another_node() => last = Some(error),
             Err(error) => return Err(error.into()),
         }
     };

@@ -174,10 +174,12 @@ fn a_clock_that_is_an_hour_off_is_named_and_dates_nothing() {
     site.start_with("two", &["--clock-ahead", "3600"]);
     wait_for(site, "10.0.0.2:7000", "alive", |node| node["standing"] == "alive");
     let (said, code) = site.run("one", "cairn doctor");
-    let id = wait_for(site, "10.0.0.2:7000", "there", |_| true)["id"].as_str().unwrap().to_owned();
     let clock = said.lines().find(|line| line.contains("the clock of node")).unwrap_or_else(|| panic!("{said}"));
     assert!(
-        code == 3 && clock.contains(&id) && clock.contains("s ahead of the others") && clock.contains("NTP"),
+        code == 3
+            && clock.contains("10.0.0.2:7000")
+            && clock.contains("s ahead of the others")
+            && clock.contains("NTP"),
         "{said}"
     );
     assert_eq!(said.matches("the clock of node").count(), 1, "{said}");
