@@ -43,7 +43,7 @@ impl From<CallError> for ProbeError {
             CallError::Unreachable(_, why) | CallError::Lost(_, why) => why.to_string(),
             CallError::Resting(..) => "the last connection attempt failed".to_owned(),
             CallError::Late(..) | CallError::Crowded(_) => "the request timed out".to_owned(),
-            CallError::Unknown(_) => "its address is not known".to_owned(),
+            CallError::Unknown(_) => "it has sent no heartbeat since the reporting node started".to_owned(),
             error @ (CallError::Declined(..) | CallError::TooLong(_)) => error.to_string(),
         })
     }
