@@ -30,6 +30,7 @@ mod tests {
     #[test]
     fn members_that_lag_and_certificates_that_end_are_told_and_documented() {
         let member = |member, lag| Member {
+            address: None,
             member,
             node: format!("node-{member}"),
             part: "votes".to_owned(),
