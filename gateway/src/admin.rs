@@ -81,12 +81,21 @@ impl S3Route for AdminRoute {
         let credentials = request.credentials.as_ref().ok_or_else(denied)?;
         cairn_metadata::authorship::sign(&credentials.access_key);
         let row = self.keys.row(&credentials.access_key).await?.ok_or_else(denied)?;
-        if row.root { Ok(()) } else { Err(s3_error!(AccessDenied, "The administration is for root keys.")) }
+        if !row.root {
+            return Err(s3_error!(AccessDenied, "The administration is for root keys."));
+        }
+        request.extensions.insert(row);
+        Ok(())
     }
 
     async fn call(&self, mut request: S3Request<Body>) -> S3Result<S3Response<Body>> {
         let limit = usize::try_from(ADMIN_BODY_BYTES_MAX).expect("a MiB fits everywhere");
         let body = request.input.store_all_limited(limit).await.map_err(|error| BodyFault::classify(&*error))?;
+        // The key may have been removed or replaced while the body arrived.
+        let access_key = request.credentials.as_ref().map_or("", |credentials| &credentials.access_key);
+        if self.keys.row(access_key).await?.is_none_or(|row| request.extensions.get() != Some(&row)) {
+            return Err(s3_error!(InvalidAccessKeyId));
+        }
         let path = request.uri.path().strip_prefix(ADMIN_PREFIX).unwrap_or_default();
         let query = request.uri.query().unwrap_or_default();
         // Keys are made where they are opened: nobody else sees their secrets.

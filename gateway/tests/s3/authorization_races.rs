@@ -20,7 +20,7 @@ use http_body_util::{BodyExt, Full, StreamBody};
 
 use crate::support::client::{Answer, Ask};
 use crate::support::signer::Signer;
-use crate::support::{OTHER_KEY, OTHER_SECRET, Server, md5};
+use crate::support::{ACCESS_KEY, OTHER_KEY, OTHER_SECRET, Server, md5};
 
 /// One request for each operation: `name | method | target | headers | body`. `{b}` is the bucket, `{u}` an upload of the key
 /// `k`, and `{large}` a body that is too large to be packed.
@@ -387,6 +387,20 @@ async fn request_does_not_commit_after_its_policy_is_removed() {
 #[tokio::test]
 async fn request_is_retried_when_a_changed_policy_still_allows_it() {
     cross_all_operations_with(Change::PolicyRewritten).await;
+}
+
+#[tokio::test]
+async fn admin_request_fails_if_its_key_is_replaced_during_the_body() {
+    let server = Server::start().await;
+    let replace = Operation::PutAccessKey { id: ACCESS_KEY.into(), sealed_secret: vec![1].into(), root: true };
+    let change = commit(server.metadata.clone(), vec![replace]);
+    let late = futures::stream::once(async move {
+        change.await;
+        Ok::<_, Infallible>(Frame::data(Bytes::from_static(b"{}")))
+    });
+    let ask = server.http.ask("POST", "/.cairn/v1/users").header("content-length", "2").payload("UNSIGNED-PAYLOAD");
+    let response = server.gateway.answer(ask.signed().0.body(StreamBody::new(Box::pin(late))).unwrap()).await;
+    assert_eq!(response.status(), 403);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
