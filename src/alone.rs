@@ -10,7 +10,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::again::{self, Ended, Failed};
-use crate::ask::target::{RunningNode, nodes_path, read_nodes, write_nodes};
+use crate::ask::target::{RunningNode, nodes_path, read_nodes, spare_nodes_path, unless_full, write_nodes};
 use crate::assembly::Assembly;
 use crate::credentials::Credentials;
 use crate::{key_files, metrics, say, tls};
@@ -94,7 +94,7 @@ impl Drop for Place {
     fn drop(&mut self) {
         let is_own = |nodes: Vec<RunningNode>| nodes.iter().any(|node| node.pid == std::process::id());
         if read_nodes(&self.state).is_ok_and(is_own)
-            && let Err(error) = std::fs::remove_file(nodes_path(&self.state))
+            && let Err(error) = std::fs::rename(nodes_path(&self.state), spare_nodes_path(&self.state))
         {
             tracing::warn!(%error, "nodes.json could not be removed");
         }
@@ -134,7 +134,8 @@ pub async fn serve(
     let endpoint = tls::endpoint(address, certificate.is_some());
     let here =
         RunningNode { id: assembly.node().to_string(), pid: std::process::id(), s3: endpoint.clone(), certificate };
-    write_nodes(state, &[here]).map_err(|source| PlaceError::Directory { path: nodes_path(state), source })?;
+    unless_full(state, write_nodes(state, &[here]))
+        .map_err(|source| PlaceError::Directory { path: nodes_path(state), source })?;
     // Only now: whoever has had an answer may run a command next.
     let serving = listener.as_ref().map(again::another).transpose()?.map(|listener| assembly.serve(listener));
     let measured = metrics.as_ref().map(|(_, address)| *address);

@@ -16,6 +16,7 @@
 //! - [`left_behind`]: what does not end in time
 
 pub mod core;
+mod fullness_log;
 pub mod left_behind;
 pub mod log_drives;
 pub mod member;
@@ -228,7 +229,7 @@ impl Assembly {
         let changes = topology::settle(&client, &rooms, &beginning).await?;
         topology::record_location(&client, &rooms, None).await;
         rooms.mark_formed()?;
-        let log_drives = log_drives(&parts, &rooms, &core, &client, None);
+        let log_drives = log_drives(&rooms, &core, &client, None);
         let mut notices = changes.notices;
         match core.node.covered() {
             Some(covered) => notices.push(format!("reads are served, and {covered}")),
@@ -509,8 +510,8 @@ impl Assembly {
 }
 
 /// The log's drives among those of a process.
-fn log_drives(parts: &Parts, rooms: &Rooms, core: &Core, client: &Client, parity_least: Option<u8>) -> Arc<LogDrives> {
-    let log_drives = LogDrives::new(core, client.clone(), parts.files.clone(), parity_least);
+fn log_drives(rooms: &Rooms, core: &Core, client: &Client, parity_least: Option<u8>) -> Arc<LogDrives> {
+    let log_drives = LogDrives::new(core, client.clone(), parity_least);
     let takes_part = |dir: &&Arc<DriveDir>| !core.foreign.contains(&dir.identity().drive);
     rooms.dirs().iter().filter(takes_part).for_each(|dir| log_drives.add(dir));
     Arc::new(log_drives)

@@ -81,7 +81,7 @@ async fn one_process(args: DevArgs) -> anyhow::Result<()> {
     let plan = directories::plan(&*files, &args.dir, args.drives)?;
     let mut place = Place::take(args.listen, args.metrics, &args.dir).await?;
     place.make_directory()?;
-    let warnings = check_space(&*files, &args.dir, plan.of)?;
+    let warnings = check_space(&*files, &args.dir, &plan)?;
 
     let parts = Parts {
         files,
@@ -133,10 +133,12 @@ fn repair_config(lifecycle_day: Day) -> RepairConfig {
     }
 }
 
-fn check_space(files: &dyn Files, dir: &Path, drives: u16) -> Result<Vec<String>, DevError> {
+fn check_space(files: &dyn Files, dir: &Path, plan: &directories::Plan) -> Result<Vec<String>, DevError> {
+    let drives = plan.of;
     let space = files.space(dir).map_err(|source| DevError::Directory { path: dir.to_owned(), source })?;
     let needed = |each: u64| each * u64::from(drives);
-    if space.available_bytes < needed(SPACE_PER_DRIVE_MIN) {
+    // Existing drives start however full they are.
+    if !plan.formed && space.available_bytes < needed(SPACE_PER_DRIVE_MIN) {
         return Err(DevError::NoSpace {
             path: dir.to_owned(),
             available: show::bytes(space.available_bytes),

@@ -65,14 +65,18 @@ pub fn examine(status: &Status) -> Report {
         advice.push(format!("{} drives: with three one may be lost, with six any two", live.len()));
     }
     advice.extend(secrets::undecryptable_keys_advice(status.undecryptable_access_keys));
-    Report {
-        sound: status.fully_redundant,
+    let mut report = Report {
+        sound: status.fully_redundant && !status.capacity.is_full(),
         wrong: status.reasons.clone(),
         remedies: remedies::remedies(status),
         warnings: status.damage_warnings().collect(),
         advice,
         quorum: None,
-    }
+    };
+    let findings = if status.capacity.is_full() { &mut report.wrong } else { &mut report.warnings };
+    findings.extend(status.capacity.findings());
+    report.remedies.extend(status.capacity.remedy());
+    report
 }
 
 impl From<NoQuorumReport> for Report {

@@ -127,7 +127,11 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
                 Err(error) => return no_quorum(&args, error, tables),
             };
             print(&args, &status, show::status(&status))?;
-            Ok(if status.fully_redundant { ExitCode::SUCCESS } else { ExitCode::from(NOT_AS_IT_SHOULD_BE) })
+            Ok(if status.fully_redundant && !status.capacity.is_full() {
+                ExitCode::SUCCESS
+            } else {
+                ExitCode::from(NOT_AS_IT_SHOULD_BE)
+            })
         }
         Command::Zone(ZoneCommand::Ls(args)) => {
             let zones = zone::command::look(&status(&args)?);

@@ -7,6 +7,7 @@
 //! - [`listener`]: who may ask; [`table`]: numbers with labels
 //! - [`safety`], [`exposure`], [`engines`], [`members`], [`peers`], [`certificates`], [`process`], [`runs`]: what is told
 
+pub mod capacity;
 pub mod certificates;
 pub mod engines;
 pub mod exposure;
@@ -68,6 +69,7 @@ impl Metrics {
             Err(error) => tracing::debug!(error, "metrics without a status"),
         }
         engines::register(cairn, &self.admin.engines());
+        capacity::register_reserves(cairn, &self.admin.own.opened());
         table::total(cairn, "disk_syncs", "Times that a file or a directory was synced to its disk", real::syncs());
         runs::register(cairn, &self.admin.node.status());
         members::register(cairn, &raft::look(&self.admin.node).members);

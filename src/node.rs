@@ -45,7 +45,7 @@ use tokio::net::unix::pipe;
 use crate::again::{self, Again};
 use crate::alone::Ending;
 use crate::ask::peers;
-use crate::ask::target::{RunningNode, nodes_path, tell_node};
+use crate::ask::target::{RunningNode, nodes_path, tell_node, unless_full};
 use crate::assembly::member::{MemberOptions, Roles};
 use crate::assembly::{Assembly, Parts};
 use crate::cli::NodeArgs;
@@ -288,7 +288,8 @@ fn tell(config: &NodeConfig, assembly: &Assembly, s3: Option<SocketAddr>) -> any
             s3: endpoint.clone().unwrap_or_default(),
             certificate: config.tls.as_ref().map(|tls| tls.certificate.clone()),
         };
-        tell_node(dir, running, assembly.credentials()).with_context(|| nodes_path(dir).display().to_string())?;
+        unless_full(dir, tell_node(dir, running, assembly.credentials()))
+            .with_context(|| nodes_path(dir).display().to_string())?;
     }
     let serves = endpoint.map_or_else(|| "runs".to_owned(), |endpoint| format!("serves S3 on {endpoint}"));
     let mut out = std::io::stdout().lock();

@@ -93,9 +93,12 @@ fn warnings(assembly: &Assembly, found: &Found) -> Vec<String> {
     let mut warnings: Vec<String> = found.without.iter().map(in_words).collect();
     if let Some(covered) = assembly.metadata().covered() {
         let names = names(&covered.missing);
-        warnings.push(format!(
-            "bring the drives back and start again; or, if they never come back, --without {names} goes on, and loses nothing"
-        ));
+        warnings.push(match assembly.metadata().status().log.left.iter().find(|left| left.is_full()) {
+            Some(full) => format!("{full}; free some space there and start again"),
+            None => format!(
+                "bring the drives back and start again; or, if they never come back, --without {names} goes on, and loses nothing"
+            ),
+        });
     }
     warnings
 }

@@ -16,7 +16,10 @@ use crate::status::{Drive, Node, Status};
 pub fn status(status: &Status) -> String {
     let mut text = String::new();
     let answer = if status.fully_redundant { "SAFE: fully redundant" } else { "NOT FULLY REDUNDANT" };
-    line(&mut text, answer);
+    line(&mut text, &status.capacity.headline(answer));
+    for finding in status.capacity.findings() {
+        line(&mut text, &format!("  - {finding}"));
+    }
     for reason in &status.reasons {
         line(&mut text, &format!("  - {reason}"));
     }

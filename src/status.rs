@@ -3,6 +3,7 @@
 //! What is said here is counted, not guessed: stripes by the repair daemon's census, drives by the log's ledger, copies of
 //! the log by the log itself. Where something is not known yet, the answer is no.
 
+pub mod capacity;
 pub mod engine;
 pub mod exposure;
 pub mod nodes;
@@ -27,6 +28,7 @@ use cairn_repair::meter::{Progress, Redundancy};
 use cairn_repair::pace::Throttle;
 use serde::{Deserialize, Serialize};
 
+pub use self::capacity::Capacity;
 pub use self::engine::Engine;
 pub use self::exposure::Exposure;
 use crate::names::Names;
@@ -51,6 +53,9 @@ pub struct Status {
     /// How many access keys were encrypted with another cluster secret, and are refused.
     #[serde(default)]
     pub undecryptable_access_keys: u64,
+    /// How full the drives are.
+    #[serde(default)]
+    pub capacity: Capacity,
     /// What STANDARD is.
     pub standard: String,
     /// What the data is made of and how safe it is.
@@ -242,7 +247,7 @@ pub struct Drive {
     pub garbage_bytes: u64,
     /// What it has allocated for chunks.
     pub allocated_bytes: Option<u64>,
-    /// What its filesystem still has; none if the drive is missing or unmounted.
+    /// What is free for data, without reserves; none if the drive is missing or unmounted.
     pub available_bytes: Option<u64>,
     /// The device that its directory lies on, as the system numbers them; none where it cannot be asked.
     #[serde(default)]
@@ -357,7 +362,7 @@ pub fn gather(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Status, Ro
         // The last check found no stripes, and some were written since.
         data.survives_drives = None;
     }
-    Ok(Status {
+    let mut status = Status {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         as_of_ms: sources.wall.as_millis(),
         cluster: cluster.map(|row| row.id.to_string()).unwrap_or_default(),
@@ -365,6 +370,7 @@ pub fn gather(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Status, Ro
         reasons: reasons.iter().map(|reason| names.in_text(reason)).collect(),
         advice: Vec::new(),
         undecryptable_access_keys: 0,
+        capacity: Capacity::default(),
         standard: standard.map(|row| row.geometry.to_string()).unwrap_or_default(),
         data,
         exposure: exposure::exposure(rows, sources.meter, &stored)?,
@@ -373,7 +379,9 @@ pub fn gather(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Status, Ro
         nodes: sources.nodes.clone(),
         drives,
         repair: repair(rows, progress, sources)?,
-    })
+    };
+    capacity::add(&mut status, rows, sources)?;
+    Ok(status)
 }
 
 fn data(found: &Redundancy) -> Data {

@@ -139,7 +139,7 @@ pub struct DriveHealth {
     pub live_bytes: u64,
     /// What the drive has allocated for chunks, living or not.
     pub allocated_bytes: u64,
-    /// What its filesystem still has.
+    /// What is free for chunks: without the metadata reserve and the headroom that chunks leave for metadata.
     pub available_bytes: u64,
     /// What its filesystem has in all.
     pub total_bytes: u64,

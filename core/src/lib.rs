@@ -18,6 +18,7 @@
 //! - [`units`]: sizes that several rooms share
 
 pub mod buffers;
+pub mod capacity;
 pub mod chunk;
 pub mod chunk_store;
 pub mod cipher;

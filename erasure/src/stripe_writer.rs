@@ -93,6 +93,14 @@ pub enum WriteStripeError {
     },
 }
 
+impl WriteStripeError {
+    /// Whether drives refused chunks because they are full.
+    pub fn is_full(&self) -> bool {
+        let Self::TooFewDrives { faults, .. } = self;
+        faults.iter().any(|fault| matches!(fault.error, ChunkError::Full(_)))
+    }
+}
+
 /// Writes stripes to drives. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct StripeWriter {
@@ -327,7 +335,10 @@ impl<'a> Placement<'a> {
 
     fn on_failed(&mut self, put: Put, error: ChunkError) {
         let Put { position, place } = put;
-        tracing::warn!(stripe = %self.sealed.id, position, drive = %place.drive, %error, "a chunk goes to another drive");
+        // A full drive is logged by its own node, with its path and not once for each write.
+        if !matches!(error, ChunkError::Full(_)) {
+            tracing::warn!(stripe = %self.sealed.id, position, drive = %place.drive, %error, "a chunk goes to another drive");
+        }
         self.faults.push(PositionFault { position, drive: place.drive, error });
         self.failed.insert(place.drive);
         self.aim_elsewhere(position);

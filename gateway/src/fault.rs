@@ -76,6 +76,9 @@ pub enum Fault {
     /// Too few drives take data for what the profile promises (invariant 9). An operator brings drives back.
     #[error("too few drives take data")]
     TooFewDrives(#[source] Option<WriteStripeError>),
+    /// Drives are full. An operator deletes objects or adds drives.
+    #[error("drives are full")]
+    Full,
     /// Bytes that were acknowledged cannot be read at the moment, or are lost. An operator looks at the drives.
     #[error("bytes cannot be read")]
     Unreadable(#[from] ReadStripeError),
@@ -112,6 +115,7 @@ impl Fault {
                 "Versioning must be 'Enabled' on the bucket to apply a Object Lock configuration"
             )),
             refused @ Refusal::QuotaExceeded { .. } => Self::Request(quota_exceeded(&refused)),
+            Refusal::InsufficientCapacity => Self::Full,
             Refusal::NoSuchUpload => Self::Request(s3_error!(NoSuchUpload)),
             Refusal::BucketNotEmpty => Self::Request(s3_error!(BucketNotEmpty)),
             Refusal::BucketExists { .. } => Self::Request(s3_error!(BucketAlreadyOwnedByYou)),
@@ -159,6 +163,7 @@ impl From<PlaceError> for Fault {
         match error {
             PlaceError::Busy => Self::Busy,
             PlaceError::TooFewDrives(cause) => Self::TooFewDrives(cause),
+            PlaceError::Full => Self::Full,
             PlaceError::Unreadable(error) => Self::Unreadable(error),
             PlaceError::Rows(error) => Self::Rows(error),
             PlaceError::Propose(error) => error.into(),
@@ -218,6 +223,7 @@ impl From<Fault> for S3Error {
             Fault::Request(error) => error,
             Fault::Busy => s3_error!(SlowDown),
             Fault::Unknown(_) | Fault::Unavailable(_) | Fault::TooFewDrives(_) => s3_error!(ServiceUnavailable),
+            Fault::Full => insufficient_capacity(),
             Fault::ReadOnly(why) => s3_error!(ServiceUnavailable, "{why}"),
             // To ask again would not help, so it is no 503.
             Fault::Unreadable(lost) if lost.is_final() => {
@@ -232,6 +238,14 @@ impl From<Fault> for S3Error {
             Fault::Rows(_) | Fault::Refused(_) => s3_error!(InternalError),
         }
     }
+}
+
+/// 507, because repeating the request does not help until space is freed.
+fn insufficient_capacity() -> S3Error {
+    let message = "The storage drives are full. Reads and deletes still work; delete objects or add drives.";
+    let mut error = S3Error::with_message(S3ErrorCode::Custom("InsufficientCapacity".into()), message);
+    error.set_status_code(StatusCode::INSUFFICIENT_STORAGE);
+    error
 }
 
 /// AWS has no quotas for buckets. This is what others that have them say; clients do not repeat what is answered with 403.
@@ -282,6 +296,8 @@ mod tests {
             (Fault::NotModified { etag, modified: WallTime(0) }, "NotModified", 304),
             (Fault::InvalidRange { size: 5 }, "InvalidRange", 416),
             (Fault::Busy, "SlowDown", 503),
+            (Fault::of_refusal(Refusal::InsufficientCapacity), "InsufficientCapacity", 507),
+            (PlaceError::Full.into(), "InsufficientCapacity", 507),
             (Fault::TooFewDrives(None), "ServiceUnavailable", 503),
             (Fault::NoMasterKey { name: "gone".into() }, "KMS.NotFoundException", 400),
             (Fault::Unknown(String::new()), "ServiceUnavailable", 503),

@@ -30,7 +30,7 @@ pub enum JournalError {
     Poisoned(Arc<str>),
     /// No segment may be allocated: less than the reserve would be left. Nothing was written. Place the record
     /// elsewhere; appends succeed again when there is room.
-    #[error("{}: {available_bytes} bytes are available, {required_bytes} are required", path.display())]
+    #[error("{}: disk full: {available_bytes} bytes are available, {required_bytes} are required", path.display())]
     Full {
         /// The journal's directory.
         path: PathBuf,

@@ -19,6 +19,12 @@ pub mod faulty;
 pub mod fitness;
 pub mod impatient;
 pub mod real;
+pub mod reserve;
+
+/// Whether an error means that the filesystem, or a quota on it, has no space.
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
 
 /// What lies in a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,6 +62,10 @@ pub trait Files: Send + Sync + Debug + 'static {
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     /// How much room there is at a path.
     fn space(&self, path: &Path) -> io::Result<Space>;
+    /// How many bytes new files can get beyond [`Self::space`], from space that was set aside for them.
+    fn reserved_bytes(&self) -> u64 {
+        0
+    }
 }
 
 /// One open file. Offsets are absolute; there is no cursor, so a file may be shared between threads.
@@ -84,6 +94,11 @@ pub trait File: Send + Sync + Debug + 'static {
     fn sync_data(&self) -> io::Result<()>;
     /// Reserves room for `length` bytes from the start and makes the file that long; new bytes read zero.
     fn allocate(&self, length: u64) -> io::Result<()>;
+    /// As [`Self::allocate`], for a file whose first `offset` bytes are allocated already. XFS wants free space for the whole
+    /// range that it is given, allocated or not.
+    fn allocate_range(&self, offset: u64, length: u64) -> io::Result<()> {
+        self.allocate(offset + length)
+    }
     /// Gives a range back to the filesystem; it reads zero from then on. `Unsupported` where that is not possible.
     fn punch(&self, offset: u64, length: u64) -> io::Result<()>;
     /// Where the next bytes lie that the filesystem keeps for this file, at an offset or behind it; `None` when there are

@@ -12,7 +12,8 @@
 //! ```
 //!
 //! Where to look:
-//! - [`files`]: the door to the disk, real ([`files::real`]), faulty ([`files::faulty`]), and with deadlines ([`files::impatient`])
+//! - [`files`]: the door to the disk, real ([`files::real`]), faulty ([`files::faulty`]), with deadlines ([`files::impatient`]),
+//!   and backed by preallocated space ([`files::reserve`])
 //! - `format`: the bytes, one file for each structure; `docs/formats/journal.md` has the tables
 //! - `writer`: what must be durable before what may be said
 //! - [`recovery`]: what a start believes, and what it cuts

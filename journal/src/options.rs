@@ -32,6 +32,12 @@ const SEGMENT_OVERHEAD_BYTES: u64 = 3 * BLOCK_BYTES;
 /// How many times as much lives as a new segment sets aside.
 const LIVE_PER_SEGMENT: u64 = 16;
 
+/// A new segment takes at most this fraction of the free space, so that the last of it is not tied up in one segment.
+const FREE_PER_SEGMENT: u64 = 8;
+
+/// The length of a new segment when space is scarce.
+const SHORT_SEGMENT_BYTES: u64 = 2 * MIB;
+
 /// The most zeros that are written ahead at a time.
 const AHEAD_BYTES_MAX: u64 = 256 * 1024;
 
@@ -98,6 +104,13 @@ impl Options {
         share.max(self.segment_bytes_first).max(needed).min(self.segment_bytes)
     }
 
+    /// The same when `free_bytes` are left for segments: shorter as space runs out, but long enough for the record.
+    pub(crate) fn fitting_segment_bytes(&self, live_bytes: u64, record_bytes: u64, free_bytes: u64) -> u64 {
+        let share = free_bytes / FREE_PER_SEGMENT / BLOCK_BYTES * BLOCK_BYTES;
+        let needed = record_bytes.next_multiple_of(BLOCK_BYTES) + SEGMENT_OVERHEAD_BYTES;
+        self.next_segment_bytes(live_bytes, record_bytes).min(share.max(SHORT_SEGMENT_BYTES).max(needed))
+    }
+
     /// How many zeros are written ahead of small groups at a time: few enough that whoever waits for that group hardly notices, and that a
     /// short segment is not written twice for one record.
     pub(crate) fn ahead_bytes(&self) -> u64 {
@@ -133,5 +146,8 @@ mod tests {
         assert_eq!(options.next_segment_bytes(u64::MAX / 2, 1), 256 * MIB);
         assert_eq!(options.next_segment_bytes(0, 8 * MIB), 8 * MIB + 3 * BLOCK_BYTES);
         assert_eq!(options.next_segment_bytes(0, options.record_bytes_max()), 256 * MIB);
+        assert_eq!(options.fitting_segment_bytes(u64::MAX / 2, 1, 80 * MIB), 10 * MIB);
+        assert_eq!(options.fitting_segment_bytes(0, 1, 0), 2 * MIB);
+        assert_eq!(options.fitting_segment_bytes(0, 8 * MIB, 0), 8 * MIB + 3 * BLOCK_BYTES);
     }
 }

@@ -10,7 +10,7 @@ use std::io;
 
 use bytes::Bytes;
 
-use crate::files::File;
+use crate::files::{File, is_full};
 use crate::format::{BLOCK_BYTES, ENVELOPE_BYTES, Envelope, SegmentKey, block_of, is_small};
 use crate::place::Place;
 
@@ -22,7 +22,8 @@ pub(crate) fn punch(file: &dyn File, key: &SegmentKey, place: Place) -> io::Resu
         let begin = block_of(place.offset);
         let length = place.end() - begin;
         match file.punch(begin, length) {
-            Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
+            // A hole may need a block for the file's extent tree, which some filesystems refuse when they are full.
+            Err(error) if error.kind() == io::ErrorKind::Unsupported || is_full(&error) => {}
             result => return result.map(|()| length),
         }
     }

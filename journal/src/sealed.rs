@@ -42,6 +42,7 @@ impl Holes {
         match file.punch(length.next_multiple_of(BLOCK_BYTES), BLOCK_BYTES) {
             Ok(()) => Ok(Self::Tell),
             Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(Self::Nothing),
+            Err(error) if crate::files::is_full(&error) => Ok(Self::Tell),
             Err(error) => Err(error),
         }
     }

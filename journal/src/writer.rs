@@ -27,7 +27,7 @@ use bytes::Bytes;
 use cairn_core::Clock;
 
 use crate::error::JournalError;
-use crate::files::File;
+use crate::files::{File, is_full};
 use crate::format::{
     BLOCK_BYTES, DurableEnd, Entry, EntryKind, Envelope, Footer, Group, Look, SegmentHeader, SegmentKey, begin,
     segment_file_name, whole_blocks,
@@ -281,9 +281,14 @@ impl Writer {
         let (ordinal, blocks) = (segment.key.ordinal, stretch.blocks());
         let length = blocks.end - blocks.start;
         self.punched.insert(ordinal);
-        let punched = file.punch(blocks.start, length);
-        punched.map_err(|source| JournalError::io("punch", &self.segments.path(ordinal), source))?;
-        self.count_out(&segment, &file, stretch.places(), length);
+        let punched = match file.punch(blocks.start, length) {
+            Err(error) if is_full(&error) => {
+                stretch.places().iter().map(|place| punch(&*file, &segment.key, *place)).sum()
+            }
+            punched => punched.map(|()| length),
+        };
+        let given_back = punched.map_err(|source| JournalError::io("punch", &self.segments.path(ordinal), source))?;
+        self.count_out(&segment, &file, stretch.places(), given_back);
         Ok(())
     }
 
@@ -433,9 +438,17 @@ impl Writer {
     /// Makes a new segment the active one. The old one is sealed only once there is room for the new one: until then
     /// it still takes what fits. The new one holds at least a record of so many bytes.
     fn roll(&mut self, record_bytes: u64) -> Result<(), JournalError> {
-        let segment_bytes = self.options.next_segment_bytes(self.segments.usage().live_bytes, record_bytes);
-        self.check_space(segment_bytes)?;
+        let segment_bytes = self.plan_segment(record_bytes)?;
         self.retire_active()?;
+        let shortest = self.options.fitting_segment_bytes(0, record_bytes, 0);
+        match self.begin_segment(segment_bytes) {
+            // Another program took the space after it was measured. A short segment may still fit into a reserve.
+            Err(JournalError::Full { .. }) if shortest < segment_bytes => self.begin_segment(shortest),
+            begun => begun,
+        }
+    }
+
+    fn begin_segment(&mut self, segment_bytes: u64) -> Result<(), JournalError> {
         let ordinal = self.next_ordinal;
         self.next_ordinal = ordinal.checked_add(1).expect("2^32 segments are more than any drive ever wrote");
         let path = self.segments.path(ordinal);
@@ -519,21 +532,25 @@ impl Writer {
             let path = self.segments.path(gone);
             return Err(JournalError::io("look for", &path, io::ErrorKind::NotFound.into()));
         }
-        self.check_space(self.options.segment_bytes)
+        self.plan_segment(0).map(drop)
     }
 
-    fn check_space(&self, segment_bytes: u64) -> Result<(), JournalError> {
-        let dir = &self.segments.dir;
-        let space = self.segments.files.space(dir).map_err(|source| JournalError::io("space of", dir, source))?;
+    /// The length of the next segment, if there is space for one that holds a record of this length.
+    fn plan_segment(&self, record_bytes: u64) -> Result<u64, JournalError> {
+        let Segments { files, dir, .. } = &*self.segments;
+        let space = files.space(dir).map_err(|source| JournalError::io("space of", dir, source))?;
+        let free_bytes = space.available_bytes.saturating_sub(self.options.reserve_bytes);
+        let segment_bytes =
+            self.options.fitting_segment_bytes(self.segments.usage().live_bytes, record_bytes, free_bytes);
         let required_bytes = segment_bytes.saturating_add(self.options.reserve_bytes);
-        if space.available_bytes < required_bytes {
+        if space.available_bytes.saturating_add(files.reserved_bytes()) < required_bytes {
             return Err(JournalError::Full {
                 path: dir.clone(),
                 available_bytes: space.available_bytes,
                 required_bytes,
             });
         }
-        Ok(())
+        Ok(segment_bytes)
     }
 
     fn full(&self, segment_bytes: u64) -> JournalError {
@@ -566,8 +583,4 @@ fn zeros(length: u64) -> Vec<Bytes> {
     let step = ZEROS.len() as u64;
     let part = |n: u64| Bytes::from_static(&ZEROS[..(length - n * step).min(step) as usize]);
     (0..length.div_ceil(step)).map(part).collect()
-}
-
-fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

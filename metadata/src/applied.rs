@@ -18,9 +18,13 @@ use crate::familiar::Familiar;
 use crate::landmarks::{Landmark, Landmarks};
 use crate::raft::{AppliedState, KeptMembership, Position};
 use crate::refusals::{Refusals, Refused};
+use crate::space::{APPEND_OVERHEAD_BYTES, SpaceState};
 
 /// How long garbage waits to be in a run while drives are short of room: somebody deletes in order to write.
 const GARBAGE_AGE_SHORT: Duration = Duration::from_secs(10);
+
+/// While a drive is low on space, a run is cut when the log has grown by this much on disk, so that it can be purged.
+const LOW_SPACE_LOG_BYTES: u64 = 4 << 20;
 
 /// What is applied at the moment. One task changes it; everyone may look.
 #[derive(Debug)]
@@ -33,6 +37,8 @@ pub(crate) struct Applied {
     function: AtomicU8,
     /// Whether drives are short of room.
     short_of_room: AtomicBool,
+    /// What the space monitor found last.
+    pub(crate) space: SpaceState,
     /// Told when a cut has become due, or when its time has become known.
     cut_wanted: Notify,
 }
@@ -45,6 +51,8 @@ struct Inner {
     landmarks: Landmarks,
     /// How often other rows have taken the place of these.
     replaced: u64,
+    /// Whether one of this node's drives is low on space.
+    low_space: bool,
 }
 
 /// What speaks for cutting a run.
@@ -56,6 +64,10 @@ pub(crate) struct Pressure {
     pub(crate) log_bytes: u64,
     /// Since when there has been garbage that no run contains: it cannot be collected before one does.
     pub(crate) garbage_since: Option<Instant>,
+    /// Entries since the last run. Each may have been an append of its own.
+    entries: u64,
+    /// Whether a cut is due now because space is low.
+    urgent: bool,
 }
 
 /// A row that changed; none for one that went.
@@ -116,11 +128,20 @@ impl Applied {
     pub(crate) fn new(state: AppliedState, policy: CutPolicy, function: u8) -> Self {
         let index = state.last.map_or(LogIndex(0), |last| LogIndex(last.index));
         let (pressure, refusals) = (Pressure::default(), Refusals::behind(index));
-        let inner = Inner { state, pressure, refusals, landmarks: Landmarks::default(), replaced: 0 };
+        let inner = Inner { state, pressure, refusals, landmarks: Landmarks::default(), replaced: 0, low_space: false };
         let function = AtomicU8::new(function);
         let (index, short_of_room, cut_wanted) = (Sender::new(index), AtomicBool::new(false), Notify::new());
         let familiar = Arc::default();
-        Self { inner: Mutex::new(inner), index, familiar, policy, function, short_of_room, cut_wanted }
+        Self {
+            inner: Mutex::new(inner),
+            index,
+            familiar,
+            policy,
+            function,
+            short_of_room,
+            space: SpaceState::default(),
+            cut_wanted,
+        }
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
@@ -201,6 +222,9 @@ impl Applied {
         let was_due = self.policy.is_due(&inner.pressure);
         let had_garbage = inner.pressure.garbage_since.is_some();
         inner.pressure.take(&step);
+        if inner.low_space {
+            inner.pressure.take_while_low(&step);
+        }
         if (!was_due && self.policy.is_due(&inner.pressure)) || (!had_garbage && inner.pressure.garbage_since.is_some())
         {
             self.cut_wanted.notify_one();
@@ -253,9 +277,26 @@ impl Applied {
         }
     }
 
+    /// Sets whether one of this node's drives is low on space. When that begins, a cut is due, which purges the log's history.
+    pub(crate) fn set_low_space(&self, low: bool) {
+        let mut inner = self.inner();
+        if !std::mem::replace(&mut inner.low_space, low) && low {
+            inner.pressure.urgent = true;
+            self.cut_wanted.notify_one();
+        }
+    }
+
+    pub(crate) fn is_low_on_space(&self) -> bool {
+        self.inner().low_space
+    }
+
     fn garbage_age(&self) -> Duration {
         let usual = self.policy.garbage_age;
-        if self.short_of_room.load(Ordering::Relaxed) { usual.min(GARBAGE_AGE_SHORT) } else { usual }
+        if self.short_of_room.load(Ordering::Relaxed) || self.is_low_on_space() {
+            usual.min(GARBAGE_AGE_SHORT)
+        } else {
+            usual
+        }
     }
 
     /// Waits until a cut is due.
@@ -301,7 +342,20 @@ impl AppliedState {
 }
 
 impl Pressure {
+    pub(crate) fn is_urgent(&self) -> bool {
+        self.urgent
+    }
+
+    /// While space is low the log must stay short, and a removed row counts as garbage, because a merge frees its space.
+    fn take_while_low(&mut self, step: &Step<'_>) {
+        self.urgent |= self.log_bytes + self.entries * APPEND_OVERHEAD_BYTES >= LOW_SPACE_LOG_BYTES;
+        if self.garbage_since.is_none() && step.effects.iter().any(|(_, value)| value.is_none()) {
+            self.garbage_since = Some(Instant::now());
+        }
+    }
+
     fn take(&mut self, step: &Step<'_>) {
+        self.entries += 1;
         let row_bytes = |(key, value): &Effect| key.len() + value.as_ref().map_or(0, Bytes::len);
         self.overlay_bytes += step.effects.iter().map(row_bytes).sum::<usize>() as u64;
         self.log_bytes += step.entry_bytes as u64;

@@ -122,6 +122,12 @@ impl Client {
         self.inner.node.applied.be_short_of_room(short);
     }
 
+    /// Whether a node's metadata drives were full a moment ago. The state machine decides; this lets a gateway refuse a write
+    /// before it reads the body.
+    pub fn is_full(&self) -> bool {
+        self.inner.node.applied.space.is_cluster_full()
+    }
+
     /// The session that writes and reads are begun under now. It changes when the log has ended the one before.
     pub fn session(&self) -> SessionId {
         self.inner.current().id()

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cairn_core::NodeId;
 use cairn_core::units::{GIB, MIB};
+use cairn_journal::files::reserve::Reserves;
 use cairn_machine::FUNCTION_VERSION;
 
 use crate::applied::Pressure;
@@ -30,6 +31,8 @@ pub struct NodeConfig {
     pub run_directories: Vec<PathBuf>,
     /// How many copies there are of each run: as many as of the log.
     pub run_copies: usize,
+    /// The reserves of the drives that the log and the runs are on. Without them, space is not monitored.
+    pub reserves: Option<Arc<Reserves>>,
     /// How many bytes of a run are fetched at once from a leader: a piece waits in memory, and goes over the same network as
     /// the log.
     pub piece_bytes: usize,
@@ -63,6 +66,7 @@ impl NodeConfig {
             serve_covered: false,
             run_directories,
             run_copies,
+            reserves: None,
             piece_bytes: MIB as usize,
             cut: CutPolicy::default(),
             history: HistoryPolicy::default(),
@@ -157,7 +161,7 @@ impl Default for CutPolicy {
 impl CutPolicy {
     /// Whether size alone speaks for a cut.
     pub(crate) fn is_due(&self, pressure: &Pressure) -> bool {
-        pressure.overlay_bytes >= self.overlay_bytes || pressure.log_bytes >= self.log_bytes
+        pressure.is_urgent() || pressure.overlay_bytes >= self.overlay_bytes || pressure.log_bytes >= self.log_bytes
     }
 }
 
@@ -169,6 +173,11 @@ pub struct HistoryPolicy {
     pub age: Duration,
     /// How many bytes of entries: some twentieth of a drive.
     pub bytes: u64,
+}
+
+impl HistoryPolicy {
+    /// Keeps only what the next start needs.
+    pub(crate) const NONE: Self = Self { age: Duration::ZERO, bytes: 0 };
 }
 
 impl Default for HistoryPolicy {

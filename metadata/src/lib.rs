@@ -71,6 +71,7 @@ mod refusals;
 mod runs;
 mod scrubbing;
 mod session;
+mod space;
 mod status;
 mod suspicion;
 mod tasks;

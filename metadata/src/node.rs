@@ -59,7 +59,7 @@ pub(crate) struct Inner {
     pub(crate) log: OpLog,
     newest: NewestMark,
     keeper: Arc<KeeperReport>,
-    run_places: follow::Sender<RunPlaces>,
+    pub(crate) run_places: follow::Sender<RunPlaces>,
     /// The sessions that this process has begun, whatever became of them: 8 bytes for each start of a client.
     own_sessions: Mutex<BTreeSet<SessionId>>,
     /// Members whose rows are not what they are here. Looked for while this node leads.
@@ -147,7 +147,9 @@ impl MetadataNode {
         let (failure, tasks, newest) = (Failure::noting(suspicion), Tasks::new(), NewestMark::new(mark));
         let turn = Arc::new(tokio::sync::Mutex::new(()));
         let compacting = Arc::new(tokio::sync::Mutex::new(()));
+        let (run_places, places) = follow(config.run_places());
         let installer = Installer {
+            places: run_places.subscribe(),
             config: config.clone(),
             rows: rows.clone(),
             applied: applied.clone(),
@@ -187,7 +189,6 @@ impl MetadataNode {
             tasks: tasks.clone(),
         };
         tasks.spawn(gather(queue, gatherer));
-        let (run_places, places) = follow(config.run_places());
         let store = Arc::new(RunStore {
             places: run_places.subscribe(),
             config: config.clone(),
@@ -221,6 +222,7 @@ impl MetadataNode {
             tasks.spawn(compactor.run());
             tasks.spawn(scrubber.run());
         }
+        let monitored = config.reserves.clone().map(|reserves| (reserves, run_places.subscribe()));
         let inner = Arc::new(Inner {
             config,
             raft,
@@ -247,6 +249,9 @@ impl MetadataNode {
             tasks.spawn(sweep_until_done(inner.clone(), swept_sender));
             tasks.spawn(keep_house(inner.clone()));
             tasks.spawn(ask_members(inner.clone()));
+            if let Some((reserves, places)) = monitored {
+                tasks.spawn(crate::space::monitor(inner.clone(), reserves, places));
+            }
         }
         Ok(Self { inner })
     }

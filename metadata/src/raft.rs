@@ -165,7 +165,7 @@ impl Raft {
     pub(crate) async fn start(parts: Parts<'_>) -> Result<Self, RaftStartError> {
         let Parts { config, log, recovered, applier, newest, installer, failure, entropy, tasks, forgetful } = parts;
         let (alone, foresight) = (Alone::default(), applier.foresight().clone());
-        let watched = Watched { alone: alone.clone(), foresight: foresight.clone() };
+        let watched = Watched { alone: alone.clone(), foresight: foresight.clone(), reserves: config.reserves.clone() };
         let store = LogStore::open(log, recovered, failure.clone(), tasks.clone(), forgetful, watched).await?;
         let state_machine = StateMachine::new(applier, newest, installer, failure.clone());
         let raft_config = raft_config(config).map_err(|error| RaftStartError::Raft(error.to_string()))?;

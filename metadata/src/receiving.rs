@@ -156,10 +156,14 @@ impl Receiver {
             Some(_) | None => {}
         }
         state.fetch = Some(Fetch { set: set.clone(), bytes: 0, stage: Stage::UnderWay });
-        if state.directories.is_empty() {
-            state.directories = node.config.run_directories.clone();
-        }
-        let directories: Vec<_> = state.directories.iter().take(node.config.run_copies).cloned().collect();
+        // Only the node's current drives have a reserve to write through. Those with space come first.
+        let places = node.run_places.borrow().clone();
+        state.directories.retain(|directory| places.directories.contains(directory));
+        let added: Vec<_> = places.directories.into_iter().filter(|place| !state.directories.contains(place)).collect();
+        state.directories.extend(added);
+        let mut directories = state.directories.clone();
+        directories.sort_by_cached_key(|directory| node.applied.space.is_crowded(directory));
+        directories.truncate(places.copies);
         let before = state.haul.take();
         drop(state);
         let haul = Haul::go_on(node, set, directories, before);

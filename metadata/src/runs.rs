@@ -24,6 +24,7 @@ use cairn_machine::rows::topology::VoterRow;
 use cairn_machine::{Operation, Row};
 use cairn_rows::RowsError;
 
+use crate::config::HistoryPolicy;
 use crate::history;
 use crate::propose::Proposer;
 use crate::raft::{AppliedState, Position, Raft};
@@ -181,7 +182,8 @@ impl Keeper {
         }
         let before = store.newest.get();
         let checkpoints = before.as_ref().map_or(&[][..], |mark| &mark.checkpoints);
-        let plan = history::plan(checkpoints, &state, store.config.history);
+        let policy = if store.applied.is_low_on_space() { HistoryPolicy::NONE } else { store.config.history };
+        let plan = history::plan(checkpoints, &state, policy);
         let purge_up_to = plan.purge_up_to();
         store.mark(&turn, &state, plan.checkpoints).await?;
         drop(turn);

@@ -32,6 +32,9 @@ pub enum PlaceError {
     /// Too few drives take data for what the profile promises (invariant 9). An operator brings drives back.
     #[error("too few drives take data")]
     TooFewDrives(#[source] Option<WriteStripeError>),
+    /// Too few drives have space. An operator deletes objects or adds drives.
+    #[error("too few drives have free space")]
+    Full,
     /// What was written cannot be read again to be placed elsewhere. Repeat it.
     #[error("what was written cannot be read again")]
     Unreadable(#[from] ReadStripeError),

@@ -148,24 +148,27 @@ impl Stripes {
         pending: &[PendingExtent],
     ) -> Result<Placed, PlaceError> {
         let mut failed = drives.clone();
-        let mut last = None;
+        let (mut last, mut full) = (None, false);
         for _ in 0..ATTEMPTS_MAX {
             let layout = self.topology.layout()?;
             let (asked, usable) = (layout.geometry(profile), self.usable(&layout).without(&failed));
             let usable = layout.sparing(usable, &self.writer.stragglers().owing_or_resting(), asked);
-            let geometry = fitting(asked, usable.count())?;
+            let geometry = fitting(asked, usable.count()).map_err(|few| if full { PlaceError::Full } else { few })?;
             self.last_geometry.lock().unwrap_or_else(PoisonError::into_inner).insert(profile, geometry);
             match self.place_as(&self.writer, (profile, geometry), packing, pending, &layout, &usable).await {
                 Ok(placed) => return Ok(placed),
                 Err(error) => {
                     let WriteStripeError::TooFewDrives { faults, .. } = &error;
-                    tracing::warn!(%error, "a stripe is built again");
+                    full |= error.is_full();
+                    if !error.is_full() {
+                        tracing::warn!(%error, "a stripe is built again");
+                    }
                     failed.extend(faults.iter().map(|fault| fault.drive));
                     last = Some(error);
                 }
             }
         }
-        Err(PlaceError::TooFewDrives(last))
+        Err(if full { PlaceError::Full } else { PlaceError::TooFewDrives(last) })
     }
 
     /// Codes extents together as one stripe of this geometry, and of no other: what a re-encoding wants, which gains nothing
@@ -181,7 +184,7 @@ impl Stripes {
         let usable = self.usable(&layout);
         let placed =
             self.place_as(&self.writer.insisting(), (profile, geometry), packing, pending, &layout, &usable).await;
-        placed.map_err(|error| PlaceError::TooFewDrives(Some(error)))
+        placed.map_err(|error| if error.is_full() { PlaceError::Full } else { PlaceError::TooFewDrives(Some(error)) })
     }
 
     /// The drives that take data, and owe no answer for a write that has left them behind.

@@ -1,24 +1,21 @@
-//! How much of a drive may be filled by what nobody waits for.
+//! How much of a drive background jobs may fill.
 //!
-//! A drive refuses writes while the log and its runs still have room on it: a twentieth of it, and two segments, which are 32 MiB at least.
-//! What is moved stops before that: else writers would find nothing where data was moved to, and two machines that are off by
-//! accident would fill up all others.
+//! They stop before clients are refused. Otherwise clients would find no space where data was moved to, and two machines that are
+//! switched off by accident would fill up all others.
 
 use cairn_core::chunk_store::DriveHealth;
 use cairn_core::units::{GIB, MIB};
 
-/// So small a part of each drive is left free, though never more than [`RESERVE_BYTES_MAX`]: writers need room while old
-/// chunks wait to be collected.
-const RESERVE_PART: u64 = 8;
+/// This fraction of each drive is left to clients, who need space while old chunks wait for garbage collection.
+const MARGIN_PART: u64 = 16;
 
-/// Of the smallest drives two segments are the most part.
-const RESERVE_BYTES_MIN: u64 = 112 * MIB;
+const MARGIN_BYTES_MIN: u64 = 48 * MIB;
 
-/// At most a GiB and a half is the log's; the rest is more than writers fill while garbage comes due.
-const RESERVE_BYTES_MAX: u64 = 4 * GIB;
+/// More than clients fill while garbage becomes due.
+const MARGIN_BYTES_MAX: u64 = 3 * GIB;
 
-/// What a drive has above its reserve.
+/// The free space of a drive beyond that margin.
 pub fn spare_bytes(health: &DriveHealth) -> u64 {
-    let reserve = (health.total_bytes / RESERVE_PART).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX);
-    health.available_bytes.saturating_sub(reserve)
+    let margin = (health.total_bytes / MARGIN_PART).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX);
+    health.available_bytes.saturating_sub(margin)
 }

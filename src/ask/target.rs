@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use cairn_journal::files::is_full;
 use serde::{Deserialize, Serialize};
 
 use crate::ask::trust::Trust;
@@ -158,9 +159,33 @@ pub fn tell_node(dir: &Path, node: RunningNode, key: &Credentials) -> io::Result
 
 /// Writes down which processes serve a directory; whole or not at all.
 pub fn write_nodes(dir: &Path, nodes: &[RunningNode]) -> io::Result<()> {
-    let beside = dir.join(".nodes.json.new");
+    let beside = spare_nodes_path(dir);
     let mut text = serde_json::to_vec_pretty(nodes)?;
     text.push(b'\n');
-    std::fs::write(&beside, text)?;
-    std::fs::rename(&beside, nodes_path(dir))
+    // Not truncated first: on a full disk, the block that a file already has is the only one that it can get.
+    let overwrite = |path: &Path, create: bool| {
+        let file = std::fs::OpenOptions::new().write(true).create(create).truncate(false).open(path)?;
+        std::os::unix::fs::FileExt::write_all_at(&file, &text, 0)?;
+        file.set_len(text.len() as u64)
+    };
+    match overwrite(&beside, true) {
+        Err(error) if is_full(&error) => overwrite(&nodes_path(dir), false).or(Err(error)),
+        written => written.and_then(|()| std::fs::rename(&beside, nodes_path(dir))),
+    }
+}
+
+/// Where `nodes.json` is written before it is renamed. A server that stops moves it back there, to keep its block.
+pub fn spare_nodes_path(dir: &Path) -> PathBuf {
+    dir.join(".nodes.json.new")
+}
+
+/// A server starts even if its state directory is full and its address cannot be recorded there.
+pub fn unless_full(dir: &Path, recorded: io::Result<()>) -> io::Result<()> {
+    match recorded {
+        Err(error) if is_full(&error) => {
+            tracing::warn!(path = %nodes_path(dir).display(), "disk full: the address is not recorded; commands need --endpoint");
+            Ok(())
+        }
+        recorded => recorded,
+    }
 }

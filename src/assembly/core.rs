@@ -8,11 +8,12 @@ use std::time::Duration;
 use cairn_core::{ClusterId, DriveId, Geometry, NodeId};
 use cairn_journal::Shell;
 use cairn_journal::files::impatient::ImpatientFiles;
+use cairn_journal::files::reserve::Reserves;
 use cairn_machine::FUNCTION_VERSION;
 use cairn_metadata::{MetadataNode, NoPeers, NodeConfig, Peers, SessionPolicy, Standing, Work};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, Orders, VoterId, copies_wanted};
 use cairn_rows::RowsOptions;
-use cairn_storage_node::{DirError, DriveDir, Formation, Identity, Inspect, Slot};
+use cairn_storage_node::{DirError, DriveDir, Formation, Identity, Inspect, Slot, require_capacity};
 
 use crate::assembly::Parts;
 use crate::dev::directories::{self, Plan};
@@ -81,6 +82,7 @@ impl Rooms {
             anyhow::bail!("no drive answers");
         }
         let (cluster, node) = (file.cluster, standalone_node(parts, &dirs, file.cluster)?);
+        plan.fresh.iter().try_for_each(|&number| require_capacity(&*parts.files, &directories::path(dir, number)))?;
         for &number in &plan.fresh {
             let identity = Identity {
                 cluster,
@@ -164,6 +166,7 @@ impl Rooms {
             anyhow::bail!("a node is not begun on drives of which one may know the cluster: {}: {why}", path.display());
         }
         let node = node.unwrap_or_else(|| NodeId(parts.entropy.next_u64().max(1)));
+        fresh.iter().try_for_each(|(path, _)| require_capacity(&*parts.files, path))?;
         for (path, _) in fresh {
             let identity = Identity {
                 cluster,
@@ -322,6 +325,8 @@ pub struct Core {
     pub log: OpLog,
     /// Drives that carry the log of another member, which is left alone.
     pub foreign: BTreeSet<DriveId>,
+    /// The reserves of the drives that the log and the runs are on.
+    pub reserves: Arc<Reserves>,
     /// The voter.
     pub node: MetadataNode,
 }
@@ -338,7 +343,7 @@ impl Core {
         let drives = dirs.iter().map(|dir| LogDrive {
             id: dir.identity().drive,
             dir: dir.path().to_owned(),
-            files: parts.files.clone(),
+            files: dir.reserve().clone(),
         });
         let (log, recovered) =
             OpLog::open(drives.collect(), identity, options, parts.entropy.clone(), parts.shell).await?;
@@ -348,6 +353,9 @@ impl Core {
         let run_copies = usize::from(copies).min(run_directories.len());
         let mut config = NodeConfig::new(rooms.node(), seat.member, run_directories, run_copies);
         (config.standing, config.peers, config.sessions) = (seat.standing, seat.peers, seat.sessions);
+        let reserves = Arc::new(Reserves::default());
+        dirs.iter().filter(takes_part).for_each(|dir| reserves.insert(dir.reserve().clone()));
+        config.reserves = Some(reserves.clone());
         config.serve_covered = seat.lone;
         config.function = seat.function;
         config.cut.overlay_bytes = OVERLAY_BYTES_MAX;
@@ -357,8 +365,8 @@ impl Core {
         }
         let rows = RowsOptions {
             files: match parts.shell {
-                Shell::Thread => ImpatientFiles::shared(parts.files.clone(), RUN_PATIENCE),
-                Shell::Task => parts.files.clone(),
+                Shell::Thread => ImpatientFiles::shared(reserves.clone(), RUN_PATIENCE),
+                Shell::Task => reserves.clone(),
             },
             overlays: parts.overlays.clone(),
             entropy: parts.entropy.clone(),
@@ -366,7 +374,7 @@ impl Core {
         };
         let clock = parts.clock.clone();
         let node = MetadataNode::start(config, log.clone(), recovered, rows, clock, parts.entropy.clone()).await?;
-        Ok(Self { identity, log, foreign, node })
+        Ok(Self { identity, log, foreign, reserves, node })
     }
 
     /// Stops the voter and its log, and leaves the directories locked: to begin them once more, or to close the drives.

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_core::{DriveId, NodeId};
-use cairn_journal::files::Files;
+use cairn_journal::files::reserve::{Reserve, Reserves};
 use cairn_machine::row::{Row, Table, table_end};
 use cairn_machine::rows::profile::ProfileRow;
 use cairn_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
@@ -44,6 +44,7 @@ pub enum SettleError {
 struct Here {
     dir: PathBuf,
     runs: PathBuf,
+    reserve: Arc<Reserve>,
 }
 
 /// The log's drives, kept as the log says.
@@ -55,7 +56,7 @@ pub struct LogDrives {
     node: NodeId,
     /// How many drives may be lost at least, whatever the profiles say. None where the process is alone.
     parity_least: Option<u8>,
-    files: Arc<dyn Files>,
+    reserves: Arc<Reserves>,
     here: Mutex<BTreeMap<DriveId, Here>>,
     wake: Notify,
 }
@@ -107,14 +108,14 @@ impl Wanted {
 
 impl LogDrives {
     /// For the drives of these directories. `parity_least`: what a node of a cluster reckons with, whatever the profiles say.
-    pub fn new(core: &Core, client: Client, files: Arc<dyn Files>, parity_least: Option<u8>) -> Self {
+    pub fn new(core: &Core, client: Client, parity_least: Option<u8>) -> Self {
         Self {
             log: core.log.clone(),
             metadata: core.node.clone(),
             client,
             node: core.identity.node,
             parity_least,
-            files,
+            reserves: core.reserves.clone(),
             here: Mutex::default(),
             wake: Notify::new(),
         }
@@ -122,7 +123,8 @@ impl LogDrives {
 
     /// Another drive is here.
     pub fn add(&self, dir: &DriveDir) {
-        let here = Here { dir: dir.path().to_owned(), runs: dir.runs() };
+        let here = Here { dir: dir.path().to_owned(), runs: dir.runs(), reserve: dir.reserve().clone() };
+        self.reserves.insert(here.reserve.clone());
         self.here().insert(dir.identity().drive, here);
         self.wake.notify_one();
     }
@@ -150,7 +152,8 @@ impl LogDrives {
         };
         let Wanted { leaving, staying, copies } = wanted;
         let staying: BTreeMap<DriveId, Here> = here.into_iter().filter(|(drive, _)| staying.contains(drive)).collect();
-        let drive = |(&id, here): (&DriveId, &Here)| LogDrive { id, dir: here.dir.clone(), files: self.files.clone() };
+        let drive =
+            |(&id, here): (&DriveId, &Here)| LogDrive { id, dir: here.dir.clone(), files: here.reserve.clone() };
         let change = RosterChange { here: staying.iter().map(drive).collect(), leaving, copies_wanted: copies };
         self.log.change_roster(change).await?;
         // Those that the log writes to come first; a run goes to as many as the log does.
@@ -191,7 +194,9 @@ impl LogDrives {
         }
         self.log.let_go(&unused).await;
         for drive in unused {
-            self.here().remove(&drive);
+            if let Some(here) = self.here().remove(&drive) {
+                self.reserves.forget(&here.reserve);
+            }
             own.let_go(drive).await;
         }
         Ok(())

@@ -150,7 +150,7 @@ impl Assembly {
         ties.enlisting.serve(client.clone());
         keep_ties(&ties, &core, &client, &drives, options.roles.metadata).await?;
         let outlook = outlook(&options, &ties, &core);
-        let log_drives = super::log_drives(&parts, &rooms, &core, &client, Some(PARITY));
+        let log_drives = super::log_drives(&rooms, &core, &client, Some(PARITY));
         let ground = Ground {
             core,
             own,

@@ -198,6 +198,7 @@ impl Newcomers {
         if DriveDir::inspect(&*self.parts.files, path)? == Inspect::Missing {
             return Err(TakeInError::NotThere(path.to_owned()));
         }
+        cairn_storage_node::require_capacity(&*self.parts.files, path)?;
         let identity = Identity {
             cluster: self.cluster,
             node: self.node,

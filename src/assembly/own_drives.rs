@@ -18,6 +18,7 @@ use futures::future::join_all;
 
 use crate::assembly::Parts;
 use crate::assembly::core::{Failing, Rooms};
+use crate::assembly::fullness_log::FullnessLog;
 use crate::assembly::topology::Away;
 
 /// What heads of chunks may take of memory, for each drive.
@@ -240,12 +241,14 @@ fn look_after(drive: &Arc<Drive>, parts: &Parts) {
     if parts.shell == Shell::Thread {
         let drive = Arc::downgrade(drive);
         tokio::spawn(async move {
+            let mut fullness = FullnessLog::default();
             loop {
                 tokio::time::sleep(LOOK_EVERY).await;
                 let Some(drive) = drive.upgrade() else { return };
                 if !drive.look_after().await {
                     return;
                 }
+                fullness.observe(drive.dir().path(), &drive.health(), tokio::time::Instant::now());
             }
         });
     }

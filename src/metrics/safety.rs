@@ -19,6 +19,7 @@ pub fn register(registry: &mut Registry, status: &Status) {
     metadata(registry, status);
     stored(registry, status);
     drives(registry, &status.drives);
+    super::capacity::register(registry, status);
     nodes(registry, &status.nodes);
     repair(registry, status);
 }
@@ -106,7 +107,7 @@ fn drives(registry: &mut Registry, drives: &[Drive]) {
     numbers(registry, "drive_chunk_bytes", "Their bytes", each(|drive| drive.bytes));
     numbers(registry, "drive_garbage_bytes", "Deleted and not collected yet", each(|drive| drive.garbage_bytes));
     numbers(registry, "drive_allocated_bytes", "Allocated for chunks", known(|drive| drive.allocated_bytes));
-    numbers(registry, "drive_available_bytes", "What its filesystem has left", known(|drive| drive.available_bytes));
+    numbers(registry, "drive_available_bytes", "Free for data, without reserves", known(|drive| drive.available_bytes));
     totals(registry, "drive_errors", "Reads and writes that failed", each(|drive| drive.errors));
 }
 

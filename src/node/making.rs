@@ -257,7 +257,7 @@ pub fn look_at_drives(
     for path in paths {
         let path = path.clone();
         match DriveDir::inspect(files, &path)? {
-            Inspect::Missing | Inspect::Empty => {}
+            Inspect::Missing | Inspect::Empty => cairn_storage_node::require_capacity(files, &path)?,
             Inspect::Drive { identity, .. } => match cluster {
                 Some(cluster) if cluster == identity.cluster => present.push((path, identity)),
                 Some(expected) => return Err(DirError::OtherCluster { path, found: identity.cluster, expected }.into()),

@@ -132,6 +132,7 @@ pub fn look(files: &dyn Files, paths: &[PathBuf], form: bool) -> Result<Found, S
         None if found.present.is_empty() => return Err(StartError::NothingHere(paths.to_vec())),
         None => return Err(StartError::Unfinished),
     }
+    found.fresh.iter().try_for_each(|path| cairn_storage_node::require_capacity(files, path))?;
     Ok(found)
 }
 

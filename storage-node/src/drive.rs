@@ -33,7 +33,7 @@ use crate::head_cache::HeadCache;
 use crate::index::{ChunkIndex, IndexError};
 use crate::line::Line;
 use crate::name_locks::NameLocks;
-use crate::options::DriveOptions;
+use crate::options::{DriveOptions, IndexKind};
 use crate::reconcile::{self, Agreed, OpenError, OpenReport};
 use crate::scrub::ScrubProgress;
 use crate::stats::{DriveStats, Load, Tempo};
@@ -57,6 +57,8 @@ struct Core {
     id: DriveId,
     dir: Arc<DriveDir>,
     journal: JournalHandle,
+    /// What chunks leave free on the filesystem.
+    headroom_bytes: u64,
     index: Box<dyn ChunkIndex>,
     heads: HeadCache,
     streams: Streams,
@@ -106,8 +108,10 @@ impl Drive {
             open_files_max: OPEN_SEGMENTS_MAX,
             ..Options::new(CHUNK_JOURNAL_OWNER, clock, entropy)
         };
-        let Agreed { journal, index, chunks, live_bytes, report } =
-            reconcile::open(&dir, options.index, &journal_options)?;
+        let headroom_bytes = journal_options.reserve_bytes;
+        // An index on disk needs space even for deletes.
+        let index = if space.available_bytes < headroom_bytes / 2 { IndexKind::Memory } else { options.index };
+        let Agreed { journal, index, chunks, live_bytes, report } = reconcile::open(&dir, index, &journal_options)?;
         let journal = JournalHandle::start(journal, options.shell, &format!("drive-{id}"), options.queue_bytes)
             .map_err(failed)?;
         let room_blocks = blocks(options.queue_bytes).max(1);
@@ -115,6 +119,7 @@ impl Drive {
             id,
             dir,
             journal,
+            headroom_bytes,
             index,
             heads: HeadCache::new(options.head_cache_bytes),
             streams: Streams::default(),
@@ -342,13 +347,17 @@ impl ChunkStore for Drive {
             }
             cairn_journal::files::Space { available_bytes: 0, total_bytes: 0 }
         });
-        let ledger = *core.ledger();
+        let (ledger, usage) = (*core.ledger(), core.journal.usage());
         DriveHealth {
             writable: core.takes_writes(),
             chunks: ledger.chunks,
             live_bytes: ledger.live_bytes,
-            allocated_bytes: core.journal.usage().allocated_bytes(),
-            available_bytes: space.available_bytes,
+            allocated_bytes: usage.allocated_bytes(),
+            available_bytes: space
+                .available_bytes
+                .saturating_add(usage.unused_bytes)
+                .saturating_sub(core.headroom_bytes)
+                .min(space.total_bytes),
             total_bytes: space.total_bytes,
             errors: core.condition.errors(),
         }

@@ -18,8 +18,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use cairn_core::{ClusterId, DriveId, NodeId};
 use cairn_journal::files::fitness::Fitness;
+use cairn_journal::files::reserve::{RESERVE_FILE, Reserve};
 use cairn_journal::files::{File, Files};
 
+use crate::capacity::{DRIVE_BYTES_MIN, FREE_BYTES_MIN};
 use crate::enlistment::Enlistment;
 use crate::identity::{DRIVE_FORMAT_VERSION, DRIVE_JSON_BYTES_MAX, Formation, Identity, InvalidIdentity};
 
@@ -34,7 +36,7 @@ const SCRUB: &str = "scrub.position";
 
 /// Everything that this release puts into a drive's directory, `.new` files of an interrupted write included. A
 /// filesystem's own `lost+found` is nobody's data.
-const KNOWN: [&str; 13] = [
+const KNOWN: &[&str] = &[
     IDENTITY,
     "drive.json.new",
     MEMBER,
@@ -47,6 +49,7 @@ const KNOWN: [&str; 13] = [
     SCRUB,
     "scrub.position.new",
     Fitness::PROBE,
+    RESERVE_FILE,
     "lost+found",
 ];
 
@@ -87,6 +90,22 @@ pub enum DirError {
         path: PathBuf,
         /// Its answer.
         source: io::Error,
+    },
+    /// The filesystem is too small or too full for a new drive. Use a larger one.
+    #[error(
+        "{path} is too small for a drive: its filesystem has {total_mib} MiB, of which {free_mib} MiB are free; \
+         the minimum is {} MiB, with {} MiB free",
+        DRIVE_BYTES_MIN >> 20,
+        FREE_BYTES_MIN >> 20,
+        path = path.display()
+    )]
+    TooSmall {
+        /// Where.
+        path: PathBuf,
+        /// The size of the filesystem.
+        total_mib: u64,
+        /// Its free space.
+        free_mib: u64,
     },
     /// Another process serves this drive. Stop it, or leave it alone.
     #[error("{} is in use by another process", .0.display())]
@@ -175,6 +194,7 @@ fn list(names: &[String]) -> String {
 #[derive(Debug)]
 pub struct DriveDir {
     files: Arc<dyn Files>,
+    reserve: Arc<Reserve>,
     path: PathBuf,
     identity: Mutex<Identity>,
     unknown: Vec<String>,
@@ -237,7 +257,15 @@ impl DriveDir {
         formattable(Self::inspect(&*files, path)?, path)?;
         make_rooms(&*files, path)?;
         write_whole(&*files, path, IDENTITY, identity.encode())?;
-        Ok(Self { files, path: path.to_owned(), identity: Mutex::new(identity), unknown: Vec::new(), _lock: lock })
+        let reserve = load_reserve(&files, path)?;
+        Ok(Self {
+            files,
+            reserve,
+            path: path.to_owned(),
+            identity: Mutex::new(identity),
+            unknown: Vec::new(),
+            _lock: lock,
+        })
     }
 
     /// Opens a drive and takes its lock.
@@ -251,7 +279,8 @@ impl DriveDir {
             tracing::warn!(drive = %identity.drive, path = %path.display(), names = list(&unknown),
                 "files that are not Cairn's lie in a drive's directory; they are left alone");
         }
-        Ok(Self { files, path: path.to_owned(), identity: Mutex::new(identity), unknown, _lock: lock })
+        let reserve = load_reserve(&files, path)?;
+        Ok(Self { files, reserve, path: path.to_owned(), identity: Mutex::new(identity), unknown, _lock: lock })
     }
 
     /// Refuses a drive of another cluster, or another drive than the one that belongs here.
@@ -296,7 +325,7 @@ impl DriveDir {
     pub fn enlistment(&self) -> Result<Enlistment, DirError> {
         let file = self.path.join(MEMBER);
         let corrupt = |what: String| DirError::Corrupt { file: file.clone(), what };
-        match read_small(&*self.files, &file, DRIVE_JSON_BYTES_MAX) {
+        match read_small(&*self.reserve, &file, DRIVE_JSON_BYTES_MAX) {
             Ok(Some(text)) => Enlistment::decode(&text).map_err(|error| corrupt(error.to_string())),
             Ok(None) => Err(corrupt("too long".to_owned())),
             Err(DirError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(Enlistment::default()),
@@ -306,7 +335,7 @@ impl DriveDir {
 
     /// Notes durably which part its node has from now on.
     pub fn enlist(&self, enlistment: Enlistment) -> Result<(), DirError> {
-        write_whole(&*self.files, &self.path, MEMBER, enlistment.encode())
+        write_whole(&*self.reserve, &self.path, MEMBER, enlistment.encode())
     }
 
     /// Throws the operation log and the runs on this drive away. Only for a node that has no part in the log any more, or
@@ -315,10 +344,10 @@ impl DriveDir {
         for room in [LOG, RUNS] {
             let dir = self.path.join(room);
             let failed = |error| io("empty the directory", &dir, error);
-            for entry in self.files.list(&dir).map_err(failed)? {
-                self.files.remove(&dir.join(&entry.name)).map_err(failed)?;
+            for entry in self.reserve.list(&dir).map_err(failed)? {
+                self.reserve.remove(&dir.join(&entry.name)).map_err(failed)?;
             }
-            self.files.sync_dir(&dir).map_err(failed)?;
+            self.reserve.sync_dir(&dir).map_err(failed)?;
         }
         Ok(())
     }
@@ -331,6 +360,12 @@ impl DriveDir {
     /// The filesystem it lies on.
     pub fn files(&self) -> &Arc<dyn Files> {
         &self.files
+    }
+
+    /// The same, backed by the drive's metadata reserve. `log/`, `runs/`, `member.json` and `scrub.position` must be accessed
+    /// through this, because they may be stored in the reserve.
+    pub fn reserve(&self) -> &Arc<Reserve> {
+        &self.reserve
     }
 
     /// The directory itself: for messages to people.
@@ -360,7 +395,7 @@ impl DriveDir {
 
     /// What was noted of a scrub, as it stands there; none where nothing was, or something longer than `bytes_max`.
     pub(crate) fn read_scrub_position(&self, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
-        match read_small(&*self.files, &self.path.join(SCRUB), bytes_max) {
+        match read_small(&*self.reserve, &self.path.join(SCRUB), bytes_max) {
             Ok(bytes) => Ok(bytes),
             Err(DirError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(DirError::Io { source, .. }) => Err(source),
@@ -370,7 +405,7 @@ impl DriveDir {
 
     /// Notes how far a scrub is, whole or not at all.
     pub(crate) fn write_scrub_position(&self, bytes: Vec<u8>) -> io::Result<()> {
-        match write_whole(&*self.files, &self.path, SCRUB, bytes) {
+        match write_whole(&*self.reserve, &self.path, SCRUB, bytes) {
             Err(DirError::Io { source, .. }) => Err(source),
             Err(error) => Err(io::Error::other(error)),
             Ok(()) => Ok(()),
@@ -385,6 +420,10 @@ impl DriveDir {
 
 fn io(doing: &'static str, path: &Path, source: io::Error) -> DirError {
     DirError::Io { doing, path: path.to_owned(), source }
+}
+
+fn load_reserve(files: &Arc<dyn Files>, path: &Path) -> Result<Arc<Reserve>, DirError> {
+    Reserve::load(files.clone(), path).map_err(|error| io("read the file", &path.join(RESERVE_FILE), error))
 }
 
 fn formattable(found: Inspect, path: &Path) -> Result<(), DirError> {

@@ -29,6 +29,7 @@
 //! Deliberately absent: the network (a remote drive implements the same trait and passes the same suite), and any memory of
 //! what a chunk is for. A scrub finds damage and tells; what is done about it is repair's affair.
 
+pub mod capacity;
 mod condition;
 pub mod conformance;
 pub mod drive;
@@ -46,6 +47,7 @@ pub mod scrub;
 pub mod stats;
 mod verify;
 
+pub use capacity::require_capacity;
 pub use drive::Drive;
 pub use drive_dir::{DirError, DriveDir, Inspect};
 pub use enlistment::{Enlistment, Membership};

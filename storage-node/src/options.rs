@@ -26,7 +26,7 @@ pub struct DriveOptions {
     pub index: IndexKind,
     /// How long the journal's segments are; `None`: what fits the drive's size, and shorter while little is on it.
     pub segment_bytes: Option<u64>,
-    /// What the chunk journal leaves free for the operation log, the runs and one segment more; `None`: a segment and a
+    /// What the chunk journal leaves free, so that metadata and its reserve can still grow; `None`: a segment and a
     /// twentieth of the drive, at most 1 GiB.
     pub reserve_bytes: Option<u64>,
     /// What chunks on their way to the device may take of memory.

@@ -125,6 +125,7 @@ fn examine(dir: &DriveDir) -> Option<Fitness> {
             }
             Some(fitness)
         }
+        Err(error) if cairn_journal::files::is_full(&error) => None,
         Err(error) => {
             let error = &error as &dyn std::error::Error;
             tracing::warn!(%drive, error, "what the filesystem can do could not be tried");

@@ -1,72 +1,295 @@
-//! Every drive full: reads and deletes go on, and what was deleted makes room for what is written next.
+//! Full disks are an ordinary state: writes are refused with 507, and reads, deletes, garbage collection and restarts work.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+use cairn::credentials::Credentials;
+use cairn_harness::disks::{Filler, in_mount_namespace, leave_free, mount};
 use cairn_harness::server::Launch;
-use cairn_harness::{Answer, Seed, seed};
+use cairn_harness::{Answer, S3, Server, Site};
+use futures::future::join_all;
+use futures::{StreamExt, stream};
 
-use crate::CAIRN;
 use crate::workload::BUCKET;
+use crate::{CAIRN, long};
 
-/// Each disk. It is memory, and fills up.
-const DISK_BYTES: u64 = 256 << 20;
+const DISK_BYTES: u64 = 320 << 20;
 
-/// How long deleted bytes may take to be given back when there is no room.
-const GIVEN_BACK: Duration = Duration::from_secs(90);
+/// What is left of each disk when a test starts to fill it: the headroom for metadata, and some 35 MiB for data.
+const FREE_BYTES: u64 = 80 << 20;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn full_disks_are_read_and_deleted_from_and_take_data_again() {
-    let mut generator = Seed::take("full disks").generator();
-    let home = tempfile::tempdir().unwrap();
-    let disks: Vec<PathBuf> = (1..=6).map(|number| home.path().join(format!("disk-{number}"))).collect();
-    let launch = Launch::server(CAIRN, &home.path().join("state"), &disks).args(&["--form"]);
-    let Some(launch) = launch.on_own_disks(DISK_BYTES) else {
-        eprintln!("this machine lets nobody make disks: nothing was tested");
-        return;
-    };
-    let server = launch.start();
-    let s3 = server.s3();
-    s3.make_bucket(BUCKET).await.ok();
-    let mut written = Vec::new();
-    // Until not even a little fits.
-    for length in [4 << 20, 200_000] {
-        let body = seed::bytes(&mut generator, length);
-        loop {
-            let key = format!("{length}/{}", written.len());
-            match s3.put(BUCKET, &key, body.clone()).await {
-                Answer::Said(status, _) if status.is_success() => written.push((key, body.clone())),
-                Answer::Said(status, said) => {
-                    let said = String::from_utf8_lossy(&said).into_owned();
-                    assert!(status.as_u16() == 503 || status.as_u16() == 507, "a full disk is said as such: {said}");
-                    break;
-                }
-                Answer::Unknown(why) => panic!("{key}: {why}"),
+const TIMEOUT: Duration = Duration::from_secs(180);
+
+const MACHINES: [&str; 3] = ["one", "two", "three"];
+
+/// Object sizes.
+const LARGE: usize = 3 << 20;
+const SMALL: usize = 48 << 10;
+const EMPTY: usize = 0;
+
+/// One server or a cluster.
+enum Deployment {
+    Alone(Option<Server>),
+    Cluster(Site),
+}
+
+impl Deployment {
+    fn s3(&self) -> S3 {
+        match self {
+            Self::Alone(server) => server.as_ref().unwrap().s3(),
+            Self::Cluster(site) => {
+                let key = Credentials::read(&site.path("one", "/etc/cairn")).unwrap().unwrap();
+                S3::new(&site.address("http://10.0.0.1:9000"), key)
             }
-            assert!((written.len() as u64) < 6 * DISK_BYTES / 200_000, "more fits than there is");
         }
     }
-    eprintln!("full with {} objects", written.len());
-    assert!(written.len() > 50, "{}", written.len());
-    for (key, body) in &written {
-        assert!(s3.get(BUCKET, key).await.ok() == *body, "{key}");
+
+    fn ask(&mut self, command: &str) -> (String, i32) {
+        match self {
+            Self::Alone(server) => server.as_ref().unwrap().ask(&command.split(' ').collect::<Vec<_>>()),
+            Self::Cluster(site) => site.run("one", &format!("cairn {command}")),
+        }
     }
-    let kept = written.split_off(written.len() / 2);
-    for (key, _) in &written {
-        let deleted = s3.delete(BUCKET, key).await;
-        assert_eq!(deleted.status(), Some(204), "deletes always work: {deleted:?}");
+
+    /// Kills every process and starts it again.
+    fn kill_and_restart(&mut self) {
+        match self {
+            Self::Alone(server) => *server = Some(Launch { args: Vec::new(), ..server.take().unwrap().kill() }.start()),
+            Self::Cluster(site) => MACHINES.iter().rev().for_each(|machine| {
+                site.kill(machine);
+                site.start(machine);
+            }),
+        }
     }
-    let (key, body) = &written[0];
+
+    async fn wait_for(&mut self, what: &str, holds: impl Fn(&serde_json::Value) -> bool) -> serde_json::Value {
+        let began = Instant::now();
+        loop {
+            let text = self.ask("status --json").0;
+            match serde_json::from_str(&text) {
+                Ok(status) if holds(&status) => {
+                    eprintln!("{what}: after {:?}", began.elapsed());
+                    return status;
+                }
+                _ => assert!(began.elapsed() < TIMEOUT, "timed out: {what}\n{text}"),
+            }
+            tokio::time::sleep(Duration::from_millis(300)).await;
+        }
+    }
+}
+
+/// Long keys make large rows, so that few empty objects fill the metadata.
+fn key(size: usize, number: usize) -> String {
+    format!("{size}/{number}/{}", "k".repeat(950))
+}
+
+fn body(size: usize, number: usize) -> Bytes {
+    let mut bytes = vec![0; size];
+    blake3::Hasher::new().update(&number.to_be_bytes()).finalize_xof().fill(&mut bytes);
+    bytes.into()
+}
+
+fn assert_refused(what: &str, answer: &Answer) {
+    let Answer::Said(status, text) = answer else { panic!("{what}: {answer:?}") };
+    let text = String::from_utf8_lossy(text);
+    assert!(*status == 507 && text.contains("InsufficientCapacity") && text.contains("full"), "{what}: {answer:?}");
+}
+
+/// Writes objects of one size until every client is refused. Returns those that were acknowledged.
+async fn fill(s3: &S3, size: usize) -> Vec<(usize, usize)> {
+    let clients = if size == LARGE { 2 } else { 32 };
+    let padding = "m".repeat(1900);
+    let client = async |first: usize| {
+        let mut written = Vec::new();
+        for number in (first..1_000_000).step_by(clients) {
+            let path = format!("/{BUCKET}/{}", key(size, number));
+            match s3.request("PUT", &path, "", &[("content-disposition", &padding)], body(size, number)).await {
+                answer if answer.happened() => written.push((size, number)),
+                refused => {
+                    assert_refused("an object", &refused);
+                    return written;
+                }
+            }
+        }
+        panic!("more objects of {size} bytes are accepted than can fit");
+    };
+    let written = join_all((0..clients).map(client)).await.concat();
+    eprintln!("{} objects of {size} bytes were accepted", written.len());
+    written
+}
+
+async fn read_back(s3: &S3, objects: &[(usize, usize)]) {
+    let read = async |&(size, number): &(usize, usize)| {
+        assert!(s3.get(BUCKET, &key(size, number)).await.ok() == body(size, number), "object {number} of {size} bytes");
+    };
+    stream::iter(objects).for_each_concurrent(32, read).await;
+}
+
+/// A flush frees space for a moment, until the filler takes it. A request that is admitted meanwhile is repeated.
+async fn assert_all_additions_are_refused(s3: &S3, existing: &str) {
+    let tags = Bytes::from("<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>");
+    let (bucket, object, new) = (format!("/{BUCKET}"), format!("/{BUCKET}/{existing}"), format!("/{BUCKET}/new"));
+    let objects = [EMPTY, 100, SMALL, LARGE].map(|size| ("PUT", new.as_str(), "", body(size, 0)));
+    let others = [
+        ("PUT", "/another", "", Bytes::new()),
+        ("POST", &object, "uploads=", Bytes::new()),
+        ("PUT", &object, "tagging=", tags.clone()),
+        ("PUT", &bucket, "tagging=", tags),
+    ];
     let began = Instant::now();
-    while !s3.put(BUCKET, key, body.clone()).await.happened() {
-        assert!(began.elapsed() < GIVEN_BACK, "no room: {}", server.ask(&["status"]).0);
-        tokio::time::sleep(Duration::from_millis(500)).await;
+    for (method, path, query, body) in objects.into_iter().chain(others) {
+        let mut answer = s3.request(method, path, query, &[], body.clone()).await;
+        while (answer.happened() || answer.status() == Some(409)) && began.elapsed() < TIMEOUT {
+            tokio::time::sleep(Duration::from_millis(250)).await;
+            answer = s3.request(method, path, query, &[], body.clone()).await;
+        }
+        assert_refused(&format!("{method} {path}?{query}"), &answer);
     }
-    eprintln!("room again after {:?}", began.elapsed());
-    for (key, body) in &kept {
-        assert!(s3.get(BUCKET, key).await.ok() == *body, "{key}");
+    s3.delete(BUCKET, "new").await.ok();
+}
+
+fn assert_reported_as_full(deployment: &mut Deployment) {
+    let (status, code) = deployment.ask("status");
+    let first = status.lines().next().unwrap();
+    assert!(
+        code != 0 && first.starts_with("FULL: ") && first.contains("disk-") && first.contains("% used"),
+        "{status}"
+    );
+    let (doctor, code) = deployment.ask("doctor");
+    assert!(code != 0 && doctor.contains("is full (") && doctor.contains("delete objects"), "{doctor}");
+}
+
+fn refuses_everything(status: &serde_json::Value) -> bool {
+    status["capacity"]["full_nodes"].as_array().is_some_and(|nodes| !nodes.is_empty())
+}
+
+async fn fill_and_recover(deployment: &mut Deployment, disks: &[PathBuf], order: [usize; 3]) {
+    let s3 = deployment.s3();
+    s3.make_bucket(BUCKET).await.ok();
+    deployment.wait_for("healthy", |status| status["fully_redundant"] == true).await;
+    disks.iter().for_each(|disk| leave_free(disk, FREE_BYTES));
+    let mut written = Vec::new();
+    for size in order {
+        written.extend(fill(&s3, size).await);
     }
-    server.wait_until_redundant(GIVEN_BACK);
-    let (audit, code) = server.ask(&["audit", "--physical"]);
+    assert!(written.iter().filter(|(size, _)| *size == order[0]).count() > 10);
+    assert_reported_as_full(deployment);
+
+    // From here on nothing that is freed can be had again.
+    let filler = Filler::start(disks);
+    deployment.kill_and_restart();
+    deployment.wait_for("full after the restart", refuses_everything).await;
+    let s3 = deployment.s3();
+    assert_all_additions_are_refused(&s3, &key(written[0].0, written[0].1)).await;
+    assert_reported_as_full(deployment);
+    let (kept, deleted): (Vec<_>, Vec<_>) = written.into_iter().partition(|(_, number)| number % 16 == 0);
+    read_back(&s3, &deleted).await;
+    let delete = async |&(size, number): &(usize, usize)| drop(s3.delete(BUCKET, &key(size, number)).await.ok());
+    stream::iter(&deleted).for_each_concurrent(32, delete).await;
+    deployment.kill_and_restart();
+    let collected = |status: &serde_json::Value| {
+        let drives = status["drives"].as_array().unwrap();
+        status["fully_redundant"] == true && drives.iter().all(|drive| drive["garbage_bytes"] == 0)
+    };
+    let status = deployment.wait_for("garbage is collected", collected).await;
+    assert_eq!(status["stored"]["objects"], kept.len());
+    assert!(status["drives"].as_array().unwrap().iter().all(|drive| drive["errors"] == 0), "{status}");
+
+    // The filler returns only what the deletes have freed.
+    drop(filler);
+    deployment.wait_for("space again", |status| status["capacity"]["state"] != "full").await;
+    let s3 = deployment.s3();
+    let again = order.map(|size| (size, 1_000_000));
+    for (size, number) in again {
+        put_when_admitted(&s3, size, number).await;
+    }
+    read_back(&s3, &[&kept[..], &again].concat()).await;
+    let (audit, code) = deployment.ask("audit --physical");
     assert_eq!(code, 0, "{audit}");
+}
+
+/// A gateway learns a moment after the rows that there is space again.
+async fn put_when_admitted(s3: &S3, size: usize, number: usize) {
+    let began = Instant::now();
+    loop {
+        let answer = s3.put(BUCKET, &key(size, number), body(size, number)).await;
+        if answer.happened() {
+            return;
+        }
+        assert_refused("an object", &answer);
+        assert!(began.elapsed() < TIMEOUT, "writes are still refused");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Runs a scenario for the usual order of object sizes, and in the long mode for all six. Each has a directory of its own.
+fn in_orders(name: &str, usual: [usize; 3], scenario: impl AsyncFn(&Path, [usize; 3]) -> Vec<PathBuf>) {
+    in_mount_namespace(name, |home| {
+        let [a, b, c] = usual;
+        let orders = [[a, b, c], [a, c, b], [b, a, c], [b, c, a], [c, a, b], [c, b, a]];
+        for (number, order) in orders.into_iter().enumerate().take(if long() { 6 } else { 1 }) {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            let disks = runtime.block_on(scenario(&home.join(number.to_string()), order));
+            assert!(std::process::Command::new("umount").args(disks).status().unwrap().success());
+        }
+    });
+}
+
+#[test]
+fn server_survives_full_disks() {
+    in_orders("full::server_survives_full_disks", [LARGE, SMALL, EMPTY], async |home, order| {
+        let disks: Vec<PathBuf> = (1..=6).map(|number| home.join(format!("disk-{number}"))).collect();
+        disks.iter().for_each(|disk| mount(disk, DISK_BYTES));
+        let drives: Vec<PathBuf> =
+            (1..).zip(&disks).map(|(number, disk)| disk.join(format!("disk-{number}"))).collect();
+        // The state directory is on a disk that fills up, too.
+        let server = Launch::server(CAIRN, &disks[0].join("state"), &drives).args(&["--form"]).start();
+        fill_and_recover(&mut Deployment::Alone(Some(server)), &disks, order).await;
+        disks
+    });
+}
+
+#[test]
+fn cluster_survives_full_disks() {
+    in_orders("full::cluster_survives_full_disks", [EMPTY, SMALL, LARGE], async |home, order| {
+        let mut site = Site::new(CAIRN, home).with_grace(600);
+        let of = |machine| ["/srv/a", "/srv/b"].map(|disk| site.path(machine, disk));
+        let disks = MACHINES.map(of).concat();
+        disks.iter().for_each(|disk| mount(disk, DISK_BYTES));
+        site.form(&MACHINES, "/srv/a/disk-1 /srv/b/disk-2", &[]);
+        let mut cluster = Deployment::Cluster(site);
+        fill_and_recover(&mut cluster, &disks, order).await;
+
+        // Every node stores all rows, so one full node stops writes through the others.
+        let (s3, filler) = (cluster.s3(), Filler::start(&disks[4..]));
+        cluster.wait_for("the third node is full", refuses_everything).await;
+        assert_all_additions_are_refused(&s3, &key(EMPTY, 1_000_000)).await;
+        s3.delete(BUCKET, &key(EMPTY, 1_000_000)).await.ok();
+        drop(filler);
+        put_when_admitted(&s3, EMPTY, 1_000_000).await;
+        disks
+    });
+}
+
+#[test]
+fn small_drive_is_refused_with_the_minimum() {
+    in_mount_namespace("full::small_drive_is_refused_with_the_minimum", |home| {
+        let mut site = Site::new(CAIRN, home);
+        let small = site.path("one", "/srv/small");
+        mount(&small, 128 << 20);
+        let words = ["/srv/small/d is too small", "minimum is 200 MiB"];
+        site.refused(
+            "one",
+            "cairn server --form --listen 10.0.0.1:9000 --state /var/lib/cairn /srv/a /srv/small/d",
+            &words,
+        );
+        site.refused("one", "cairn init /srv/a /srv/small/d --listen 10.0.0.1:7000", &words);
+        assert!(!site.path("one", "/srv/a").exists() && !small.join("d").exists(), "nothing was formatted");
+        let token = site.form(&["one"], "/srv/a /srv/b", &[]);
+        std::fs::create_dir(small.join("d")).unwrap();
+        site.refused("one", "cairn drive add /srv/small/d", &words);
+        mount(&site.path("two", "/srv/small"), 128 << 20);
+        site.refused("two", &format!("cairn join /srv/small/d --listen 10.0.0.2:7000 --token {token}"), &words);
+    });
 }

@@ -358,9 +358,10 @@ impl World {
             Kind::FullDisk => {
                 let machine = self.some_machine();
                 let left = self.draw(|chance| chance.random_range(0..20 << 20));
-                self.note(&format!("the disk of machine {} has {left} bytes left", machine.number));
-                self.mistrusted.borrow_mut().insert(machine.number);
-                machine.plan(FaultPlan { capacity_bytes: machine.used_bytes() + left, ..FaultPlan::default() });
+                // In half of the cases another program also takes whatever is freed. A full disk needs no restart afterwards.
+                let filled = left % 2 == 0;
+                self.note(&format!("the disk of machine {} has {left} bytes left, filled: {filled}", machine.number));
+                machine.plan(FaultPlan { capacity_bytes: machine.used_bytes() + left, filled, ..FaultPlan::default() });
             }
             Kind::ClockJump => {
                 let by = *self.draw(|chance| {

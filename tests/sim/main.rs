@@ -67,7 +67,14 @@ fn the_same_seed_gives_the_same_run() {
 
 #[test]
 fn full_disks_are_deleted_from_and_take_data_again() {
-    on_own_stack(|| World::new(3).fills_up_and_recovers());
+    let (large, small) = (3 << 20, 48 << 10);
+    let mut orders = vec![[large, small, 0]];
+    if std::env::var_os("CAIRN_LONG").is_some_and(|value| value == "1") {
+        orders.extend([[0, small, large], [large, 0, small], [small, large, 0], [small, 0, large], [0, large, small]]);
+    }
+    for order in orders {
+        on_own_stack(move || World::new(3).fills_up_and_recovers(order));
+    }
 }
 
 #[test]

@@ -25,7 +25,7 @@ const ARROWS: [(&str, &[&str]); 14] = [
     ("cairn-placement", &["cairn-core", "cairn-erasure", "cairn-machine", "cairn-metadata"]),
     ("cairn-gateway", &["cairn-core", "cairn-erasure", "cairn-machine", "cairn-metadata", "cairn-placement"]),
     ("cairn-repair", &["cairn-core", "cairn-erasure", "cairn-machine", "cairn-metadata", "cairn-placement"]),
-    ("cairn-harness", &["cairn", "cairn-core"]),
+    ("cairn-harness", &["cairn", "cairn-core", "cairn-journal"]),
 ];
 
 fn root() -> &'static Path {

@@ -16,10 +16,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use bytes::Bytes;
 use cairn_core::{ClusterId, Entropy};
-use cairn_machine::Outcome;
 use cairn_machine::operation::Operation;
 use cairn_machine::row::{Row, Table};
 use cairn_machine::rows::access_key::AccessKeyRow;
+use cairn_machine::{Outcome, Refusal};
 use cairn_metadata::Client;
 use http::{Method, StatusCode};
 use serde::Serialize;
@@ -130,6 +130,10 @@ impl Users {
                 let id = user_id(self.cluster, &access_key);
                 let user = Told { id, access_key: &access_key, secret_key: Some(&secret_key), undecryptable: false };
                 told(StatusCode::CREATED, &user)
+            }
+            Ok(outcomes) if outcomes == [Outcome::Refused(Refusal::InsufficientCapacity)] => {
+                let error = Refusal::InsufficientCapacity.to_string();
+                told(StatusCode::INSUFFICIENT_STORAGE, &serde_json::json!({ "error": error }))
             }
             Ok(outcomes) => failed(format!("the key was not taken: {outcomes:?}")),
             Err(error) => failed(error),

@@ -308,6 +308,7 @@ impl Gathered {
 fn repeated(fault: &Fault) -> Fault {
     match fault {
         Fault::Busy => Fault::Busy,
+        Fault::Full => Fault::Full,
         Fault::TooFewDrives(_) => Fault::TooFewDrives(None),
         Fault::Unknown(reason) => Fault::Unknown(reason.clone()),
         other => Fault::Unavailable(other.to_string()),
@@ -340,7 +341,11 @@ async fn flush(stripes: &Stripes, objects: Vec<(SmallObject, Option<Arc<str>>)>)
         _ => authorship::of_each(authors, store(stripes, sound)).await,
     };
     let mut outcomes = stored
-        .inspect_err(|fault| tracing::warn!(%fault, count, "a flush of small objects failed"))
+        .inspect_err(|fault| {
+            if !matches!(fault, Fault::Full) {
+                tracing::warn!(%fault, count, "a flush of small objects failed");
+            }
+        })
         .map(Vec::into_iter);
     let answers = verdicts.into_iter().map(|verdict| {
         let (etag, checksum) = verdict?;

@@ -134,7 +134,7 @@ mod tests {
             (FUNCTION_OF_CLASSES, "STANDARD_IA", Some("STANDARD_IA"), "STANDARD_IA"),
             (FUNCTION_OF_CLASSES - 1, "STANDARD_IA", None, "COLD"),
         ] {
-            let cluster = ClusterRow { id: ClusterId(1), function, formed: WallTime(0), buckets_made: 1 };
+            let cluster = ClusterRow { id: ClusterId(1), function, formed: WallTime(0), buckets_made: 1, full: None };
             rows.0.insert(ClusterRow::key(&()), cluster.encode());
             let mut described = Described { class: Some(class(named)), ..Described::default() };
             let chosen = choose(&rows, bucket, &mut described).unwrap();

@@ -57,6 +57,9 @@ pub async fn store(
     to: Destination,
     purpose: impl FnOnce(u64, Etag, Option<Checksum>) -> Purpose + Clone + Send + 'static,
 ) -> Result<Stored, Fault> {
+    if core.stripes.client.is_full() {
+        return Err(Fault::Full);
+    }
     let key = to.cipher.as_ref().map(DigestKey::of);
     let encrypt = move |etag, checksum: Option<Checksum>| match &key {
         None => (etag, checksum),

@@ -178,10 +178,14 @@ impl File for RealFile {
     }
 
     fn allocate(&self, length: u64) -> io::Result<()> {
-        match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, length) {
+        self.allocate_range(0, length)
+    }
+
+    fn allocate_range(&self, offset: u64, length: u64) -> io::Result<()> {
+        match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), offset, length) {
             Ok(()) => Ok(()),
             // The room is then not reserved, and a write may find none: an error like any other.
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) if self.len()? < length => self.file.set_len(length),
+            Err(Errno::OPNOTSUPP | Errno::NOSYS) if self.len()? < offset + length => self.file.set_len(offset + length),
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
             Err(error) => Err(error.into()),
         }

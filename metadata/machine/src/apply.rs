@@ -10,6 +10,7 @@
 //! on another of the same proposal that was refused. One file for each family of operations.
 
 mod bucket;
+mod capacity;
 mod cluster;
 mod condition;
 mod config;
@@ -133,8 +134,8 @@ fn dispatch<S: RowSource + ?Sized>(
     if let Operation::Form { .. } = operation {
         return cluster::form(rows, context, operation);
     }
-    if rows.get::<ClusterRow>(&())?.is_none() {
-        return Err(Refusal::NotFormed.into());
+    if rows.get::<ClusterRow>(&())?.ok_or(Refusal::NotFormed)?.full.is_some() {
+        capacity::admit(rows, operation)?;
     }
     match operation {
         Operation::Form { .. } => unreachable!("answered above"),
@@ -160,6 +161,7 @@ fn dispatch<S: RowSource + ?Sized>(
         Operation::RemoveNode(node) => member::remove(rows, context, *node),
         Operation::SetZone(node, zone) => member::set_zone(rows, *node, zone),
         Operation::SetLocation(location) => topology::set_location(rows, location),
+        Operation::ReportFull(node, full) => capacity::report(rows, *node, *full),
         Operation::LetVote(node, may) => member::let_vote(rows, context, *node, *may),
         Operation::SetQuota(id, quota) => quota::set(rows, *id, *quota),
         Operation::CreateBucket { name, owner, lock, acl } => {

@@ -655,4 +655,7 @@ pub enum Operation {
     /// Records a node's address and the paths of its drives, by which operators name them.
     #[n(75)]
     SetLocation(#[n(0)] Location),
+    /// A node reports whether its metadata drives are full. While any node's are, operations that add rows are refused.
+    #[n(85)]
+    ReportFull(#[n(0)] NodeId, #[n(1)] bool),
 }

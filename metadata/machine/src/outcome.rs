@@ -223,6 +223,10 @@ pub enum Refusal {
         #[n(1)]
         unit: QuotaUnit,
     },
+    /// A node has no space for more rows. Delete objects or add drives.
+    #[n(85)]
+    #[error("the metadata drives of a node are full")]
+    InsufficientCapacity,
     /// The node takes part in the log, or its drives take data.
     #[n(55)]
     #[error("the node still takes part: {what}")]

@@ -215,7 +215,7 @@ trait Examples {
 }
 
 fn every_row(on: &mut impl Examples) {
-    let cluster = ClusterRow { id: ClusterId(7), function: 1, formed: WallTime(1), buckets_made: 300 };
+    let cluster = ClusterRow { id: ClusterId(7), function: 1, formed: WallTime(1), buckets_made: 300, full: None };
     on.row("cluster", &(), cluster);
     let geometry = Geometry::new(4, 2).unwrap();
     on.row("profile", &ProfileId::STANDARD, ProfileRow { class: "STANDARD".into(), geometry });

@@ -18,6 +18,9 @@ use crate::finding::{DriveFinding, GroupFound};
 use crate::group::{GroupDecodeError, GroupDigest, GroupHead, GroupName, GroupNumber, StoredName};
 use crate::options::{LOG_DIR, LogDrive, OWNER, Options};
 
+/// The length of a segment while the log is small.
+const FIRST_SEGMENT_BYTES: u64 = 16 << 20;
+
 /// The log on one drive.
 #[derive(Debug)]
 pub(crate) struct DriveLog {
@@ -104,6 +107,7 @@ impl DriveLog {
     ) -> Result<(Self, DriveFinding), LookError> {
         let mut journal_options = JournalOptions::new(OWNER, options.clock.clone(), entropy.clone());
         journal_options.segment_bytes = options.segment_bytes;
+        journal_options.segment_bytes_first = options.segment_bytes.min(FIRST_SEGMENT_BYTES);
         journal_options.reserve_bytes = options.reserve_bytes;
         // What is read soon the log remembers itself, once and not r times.
         journal_options.cached_bytes_max = 0;

@@ -22,6 +22,17 @@ pub struct DriveFailure {
     pub source: Arc<JournalError>,
 }
 
+impl DriveFailure {
+    /// Whether the drive is sound and only lacks space.
+    pub fn is_full(&self) -> bool {
+        match &*self.source {
+            JournalError::Full { .. } => true,
+            JournalError::Io { source, .. } => cairn_journal::files::is_full(source),
+            _ => false,
+        }
+    }
+}
+
 impl fmt::Display for DriveFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "drive {}: {}", self.drive, self.source)
@@ -45,6 +56,15 @@ pub enum OpLogError {
         /// Why.
         refusal: Refusal,
         /// Drives that were handed in and could not be read: they count as missing.
+        failed: Vec<DriveFailure>,
+    },
+    /// Drives have no space, in the filesystem or in their reserve. They are not missing, and nothing is lost.
+    #[error(
+        "the operation log cannot start because disks are full; free some MiB on them and start again{}",
+        Failures(failed)
+    )]
+    Full {
+        /// The drives that could not be written, and why.
         failed: Vec<DriveFailure>,
     },
     /// A drive's log is of a later release, or the directory is not a log's. Nothing was changed. Start that release, or

@@ -50,7 +50,24 @@ pub(crate) fn start(
     entropy: &Arc<dyn Entropy>,
     shell: Shell,
 ) -> Result<Started, OpLogError> {
-    let mut starter = Starter::look(drives, options, entropy, shell)?;
+    let starter = Starter::look(drives, options, entropy, shell)?;
+    // A full drive is left out like one that fails, but must never be reported as missing: the remedy for that loses data.
+    decide_and_start(starter, identity, options, entropy).map_err(|error| match error {
+        OpLogError::Refused { failed, .. } | OpLogError::NotStarted { failed, .. }
+            if failed.iter().any(DriveFailure::is_full) =>
+        {
+            OpLogError::Full { failed }
+        }
+        other => other,
+    })
+}
+
+fn decide_and_start(
+    mut starter: Starter,
+    identity: LogIdentity,
+    options: &Options,
+    entropy: &Arc<dyn Entropy>,
+) -> Result<Started, OpLogError> {
     // Each round leaves a drive out or finds a group damaged that was believed, so it ends; the bound is for the case that
     // drives rot faster than they are read.
     let rounds = 64 + starter.logs.len();

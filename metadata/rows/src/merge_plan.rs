@@ -25,12 +25,21 @@ pub struct MergePolicy {
     pub input_bytes_max: u64,
     /// The longest footer that a merge may be expected to produce.
     pub footer_bytes_max: u64,
+    /// Also merge all runs once a sixteenth of their rows are removals. For a node that is low on space: deleted rows would
+    /// otherwise keep their space until the newer runs are as large as the oldest, which cannot happen while writes are refused.
+    pub reclaims: bool,
 }
 
 impl Default for MergePolicy {
     fn default() -> Self {
         // The footer is an estimate: interleaving runs can lengthen the separators in the block index.
-        Self { width_min: 4, runs_max: 12, input_bytes_max: u64::MAX, footer_bytes_max: FOOTER_BYTES_MAX / 8 * 7 }
+        Self {
+            width_min: 4,
+            runs_max: 12,
+            input_bytes_max: u64::MAX,
+            footer_bytes_max: FOOTER_BYTES_MAX / 8 * 7,
+            reclaims: false,
+        }
     }
 }
 
@@ -92,6 +101,10 @@ pub fn plan(set: &RunSet, policy: &MergePolicy, footer_bytes: impl Fn(&[RunRef])
     // What is newer has grown as large as what is oldest: merge all, and so get rid of what was removed and replaced.
     let newer: u64 = runs.iter().rev().skip(1).map(bytes).sum();
     if runs.len() >= policy.width_min && runs.last().is_some_and(|oldest| newer >= oldest.file_bytes) && fits(runs) {
+        return Some(describe(runs, 0, runs.len()));
+    }
+    let (removals, entries) = runs.iter().fold((0, 0), |sum, run| (sum.0 + run.removals, sum.1 + run.entries));
+    if policy.reclaims && runs.len() >= 2 && removals > entries / 16 && fits(runs) {
         return Some(describe(runs, 0, runs.len()));
     }
     // Neighbours of which none is larger than all the newer ones in the group together.

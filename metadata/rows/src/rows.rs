@@ -49,6 +49,8 @@ pub struct RowsStats {
     pub overlay_versions: u64,
     /// Whether a cut was begun and has not ended: its overlay is still read from.
     pub cut_unfinished: bool,
+    /// How many bytes of keys and values that overlay holds.
+    pub frozen_bytes: u64,
     /// How many runs there are.
     pub runs: usize,
     /// How many bytes one copy of each takes.
@@ -260,6 +262,7 @@ impl Rows {
             overlay_bytes: content.content_bytes,
             overlay_versions: content.tally.count,
             cut_unfinished: levels.frozen.is_some(),
+            frozen_bytes: levels.frozen.as_ref().map_or(0, |frozen| frozen.generation.content().content_bytes),
             runs: levels.runs.len(),
             run_bytes: levels.runs.iter().map(|run| run.name().file_bytes).sum(),
             run_entries: levels.runs.iter().map(|run| run.name().entries).sum(),

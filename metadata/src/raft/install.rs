@@ -102,6 +102,7 @@ impl Raft {
 /// Makes runs that have come the rows of this node.
 #[derive(Debug, Clone)]
 pub(crate) struct Installer {
+    pub(crate) places: cairn_core::follow::Receiver<crate::config::RunPlaces>,
     pub(crate) config: Arc<NodeConfig>,
     pub(crate) rows: Rows,
     pub(crate) applied: Arc<Applied>,
@@ -124,7 +125,7 @@ impl Installer {
         let failed =
             |reason: &dyn std::fmt::Display| NodeFailure::Rows { index: last.index, reason: reason.to_string() };
         let set = RunSet::decode(&mark.run_set).map_err(|error| failed(&error))?;
-        let (rows, directories) = (self.rows.clone(), self.config.run_directories.clone());
+        let (rows, directories) = (self.rows.clone(), self.places.borrow().directories.clone());
         let open = self.config.work.run(move || rows.open_set(&set, &directories)).await;
         let open = open.map_err(|error| failed(&error))?;
         // The log in front of it is not here, so this is where it begins.

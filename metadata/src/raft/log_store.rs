@@ -60,6 +60,8 @@ pub(super) struct Watched {
     pub(super) alone: Alone,
     /// Of entries that were proposed here, as soon as they are on their way.
     pub(super) foresight: Arc<Foresight>,
+    /// Consulted before each append, which is delayed while the log is filling its share of a reserve.
+    pub(super) reserves: Option<Arc<cairn_journal::files::reserve::Reserves>>,
 }
 
 impl LogStore {
@@ -201,6 +203,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let mut records = Vec::with_capacity(2);
         if let Some(last) = self.committed_unsaid.take() {
             records.push(LogRecord::Committed { payload: KeptPosition { last }.to_bytes() });
+        }
+        let bytes = framed.iter().map(|(_, frame)| frame.len() as u64).sum();
+        let reserved = self.watched.reserves.as_ref().map_or(0, |reserves| reserves.log_bytes_max());
+        if let Some(delay) = crate::space::append_delay(reserved, bytes) {
+            tokio::time::sleep(delay).await;
         }
         let entries = framed.into_iter().map(|(_, frame)| frame).collect();
         records.push(LogRecord::Append { first_index, entries });

@@ -123,10 +123,13 @@ impl RunStore {
         (directories, places.copies)
     }
 
-    /// The directories that a run goes to: as many as it has copies.
+    /// The directories that a run goes to: as many as it has copies, and those on drives with space first.
     pub(super) fn chosen(&self) -> Vec<PathBuf> {
         let (directories, copies) = self.directories();
-        directories.iter().take(copies).cloned().collect()
+        let mut chosen = directories.clone();
+        chosen.sort_by_cached_key(|directory| self.applied.space.is_crowded(directory));
+        chosen.truncate(copies);
+        chosen
     }
 
     /// A directory that failed is chosen last from now on.

@@ -5,6 +5,7 @@
 //! - [`cluster`]: `cairn dev --processes N`, whose nodes are killed and started again one by one
 //! - [`s3`]: a small S3 client that never retries and tells "failed" from "may have happened"
 //! - [`clients`]: aws-cli and boto3 in an environment of their own below the target directory
+//! - [`disks`]: small real filesystems, and another program that fills them
 //! - [`measure`]: a load for a server, and what it takes for that
 //! - [`history`]: what clients saw, and whether an order of everything explains it
 //! - [`site`]: machines with nodes on them, as the documentation speaks of them; [`page`]: one of its pages, run
@@ -12,6 +13,7 @@
 
 pub mod clients;
 pub mod cluster;
+pub mod disks;
 pub mod history;
 pub mod measure;
 pub mod page;

@@ -30,19 +30,13 @@ pub struct Launch {
     pub args: Vec<String>,
     /// More environment.
     pub env: Vec<(String, String)>,
-    /// How large the disk of each drive is, where each has one of its own that is made for this process and goes with it.
-    pub disk_bytes: Option<u64>,
 }
-
-/// Makes a disk in memory for each directory, which this process alone sees, and becomes the program.
-const ON_OWN_DISKS: &str =
-    r#"for disk in $DISKS; do mount -t tmpfs -o "size=$DISK_BYTES" none "$disk" || exit 1; done; exec "$@""#;
 
 impl Launch {
     /// `cairn dev` on a directory.
     pub fn dev(program: &str, dir: &Path) -> Self {
         let (program, dir, args, env) = (program.into(), dir.to_owned(), Vec::new(), Vec::new());
-        Self { program, dir, drives: None, args, env, disk_bytes: None }
+        Self { program, dir, drives: None, args, env }
     }
 
     /// `cairn server` on some drives.
@@ -62,27 +56,8 @@ impl Launch {
         self
     }
 
-    /// With a disk of so many bytes for each drive; nothing where this machine lets nobody make one.
-    pub fn on_own_disks(mut self, bytes: u64) -> Option<Self> {
-        let made = Command::new("unshare").args(["--user", "--map-root-user", "--mount", "true"]).status();
-        self.disk_bytes = made.ok().filter(ExitStatus::success).map(|_| bytes);
-        self.disk_bytes.is_some().then_some(self)
-    }
-
-    fn program(&self) -> Command {
-        let (Some(bytes), Some(disks)) = (self.disk_bytes, &self.drives) else { return Command::new(&self.program) };
-        for disk in disks {
-            std::fs::create_dir_all(disk).expect("a directory to mount a disk at");
-        }
-        let disks: Vec<&str> = disks.iter().map(|disk| disk.to_str().expect("a name that a shell can read")).collect();
-        let mut command = Command::new("unshare");
-        command.args(["--user", "--map-root-user", "--mount", "sh", "-c", ON_OWN_DISKS, "sh"]).arg(&self.program);
-        command.env("DISKS", disks.join(" ")).env("DISK_BYTES", bytes.to_string());
-        command
-    }
-
     fn command(&self) -> Command {
-        let mut command = self.program();
+        let mut command = Command::new(&self.program);
         match &self.drives {
             None => command.arg("dev").arg("--dir").arg(&self.dir),
             Some(drives) => command.arg("server").args(drives).arg("--state").arg(&self.dir),

@@ -1,64 +1,124 @@
-//! Disks that are full: what is there is read and deleted, and when enough was deleted there is room again.
+//! A disk that really runs out of space: filled by clients, then by another program that takes every block that is freed.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn::assembly::Assembly;
 use cairn_harness::seed;
 use cairn_journal::files::faulty::FaultPlan;
+use cairn_journal::files::reserve::{RESERVE_FILE, Reserve};
+use futures::future::join_all;
+use tokio::time::{Instant, sleep};
 
 use super::{BUCKET, Client, SimulatedClock, World};
 
-/// What all drives have together.
+/// What all six drives have together.
 const CAPACITY: u64 = 1 << 30;
 
-/// How long deleted bytes may take to be given back: garbage is due behind the next run, ten minutes at most.
-const GIVEN_BACK: Duration = Duration::from_secs(20 * 60);
+/// What is left of it for the objects: the headroom that chunks leave, and some 30 MiB.
+const FREE_BYTES: u64 = 112 << 20;
+
+/// How long deleted objects may take to free their space, in simulated time.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// More single deletes than the log's share of a reserve has space for, so that its segments must be reused.
+const DELETES_MIN: usize = 6_000;
+
+/// Long keys make large rows, so that few empty objects fill the metadata.
+fn path(size: usize, number: usize) -> String {
+    format!("/{BUCKET}/{size}-{number}-{}", "k".repeat(950))
+}
+
+fn client(assembly: &Assembly) -> Client {
+    Client { gateway: assembly.gateway().clone(), credentials: assembly.credentials().clone() }
+}
 
 impl World {
-    /// Fills every drive, deletes everything, and writes again.
-    pub fn fills_up_and_recovers(&mut self) {
+    /// Starts the server, runs `work`, and cuts the power.
+    fn until_power_cut<T>(&mut self, work: impl AsyncFnOnce(&mut Self, &Assembly) -> T) -> T {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-        runtime.block_on(async {
-            self.files.set_plan(FaultPlan { capacity_bytes: CAPACITY, ..FaultPlan::default() });
-            let clock = Arc::new(SimulatedClock { start: tokio::time::Instant::now(), wall: self.wall });
-            let assembly = self.start(clock).await.unwrap();
-            let client = Client { gateway: assembly.gateway().clone(), credentials: assembly.credentials().clone() };
+        let done = runtime.block_on(async {
+            let clock = Arc::new(SimulatedClock { start: Instant::now(), wall: self.wall });
+            let assembly = self.start(clock).await.expect("the server starts on a full disk");
+            work(self, &assembly).await
+        });
+        drop(runtime);
+        self.files.crash();
+        self.wall.0 += 3_600_000;
+        done
+    }
+
+    /// Fills the disk with objects of these sizes in turn, and recovers by deleting them.
+    pub fn fills_up_and_recovers(&mut self, sizes: [usize; 3]) {
+        let plan = |capacity_bytes, filled| FaultPlan { capacity_bytes, filled, ..FaultPlan::default() };
+        self.files.set_plan(plan(CAPACITY, false));
+        let bytes = seed::bytes(&mut self.chance, sizes.into_iter().max().unwrap() + 256);
+        let body = |size: usize, number: usize| bytes.slice(number % 256..number % 256 + size);
+
+        let mut written = self.until_power_cut(async |world, assembly| {
+            let client = client(assembly);
             assert_eq!(client.send("PUT", &format!("/{BUCKET}"), "", Bytes::new()).await.0, 200);
-            let body = seed::bytes(&mut self.chance, 8 << 20);
-            let path = |number: usize| format!("/{BUCKET}/{number}");
-            let mut written = 0;
-            loop {
-                match client.send("PUT", &path(written), "", body.clone()).await.0 {
-                    200 => written += 1,
-                    refused => {
-                        assert!(refused == 503 || refused == 507, "a full disk is said as such: {refused}");
+            assert_eq!(client.send("PUT", &path(sizes[0], 0), "", body(sizes[0], 0)).await.0, 200);
+            sleep(Duration::from_secs(1)).await;
+            let files = world.files.shared();
+            let ballast = files.create("/ballast".as_ref()).unwrap();
+            ballast.allocate(files.space(Self::dir()).unwrap().available_bytes - FREE_BYTES).unwrap();
+            ballast.sync_data().and_then(|()| files.sync_dir("/".as_ref())).unwrap();
+            let mut written = vec![(sizes[0], 0)];
+            for size in sizes {
+                let clients = if size > 1 << 20 { 1 } else { 32 };
+                for first in (1..).step_by(clients) {
+                    let put = async |number| client.send("PUT", &path(size, number), "", body(size, number)).await.0;
+                    let statuses = join_all((first..first + clients).map(put)).await;
+                    assert!(statuses.iter().all(|status| [200, 507].contains(status)), "{statuses:?}");
+                    written
+                        .extend((first..).zip(&statuses).filter(|(_, status)| **status == 200).map(|(n, _)| (size, n)));
+                    if statuses.contains(&507) {
                         break;
                     }
+                    assert!(first < 200_000, "more is accepted than can fit");
+                    sleep(Duration::from_millis(20)).await;
                 }
-                assert!((written as u64) * (8 << 20) < CAPACITY, "more fits than there is");
+                world.note(format!("{} objects after those of {size} bytes", written.len()));
             }
-            self.note(format!("full after {written} objects, {:?}", self.files.shared().space(Self::dir())));
-            assert!(written > 5, "{written}");
-            for number in 0..written {
-                assert_eq!(client.send("GET", &path(number), "", Bytes::new()).await, (200, body.clone()));
+            written
+        });
+
+        self.files.set_plan(plan(CAPACITY, true));
+        let deleted = written.split_off(3);
+        self.until_power_cut(async |_, assembly| {
+            let client = client(assembly);
+            for &(size, number) in &deleted {
+                assert!(client.send("GET", &path(size, number), "", Bytes::new()).await == (200, body(size, number)));
+                assert_eq!(client.send("DELETE", &path(size, number), "", Bytes::new()).await.0, 204);
+                sleep(Duration::from_millis(1)).await;
             }
-            for number in 0..written {
-                let (status, _) = client.send("DELETE", &path(number), "", Bytes::new()).await;
-                assert_eq!(status, 204, "deletes always work");
+            for _ in deleted.len()..DELETES_MIN {
+                assert_eq!(client.send("DELETE", &path(1, 1), "", Bytes::new()).await.0, 204);
+                sleep(Duration::from_millis(1)).await;
             }
-            let began = tokio::time::Instant::now();
-            while client.send("PUT", &path(0), "", body.clone()).await.0 != 200 {
-                let waited = began.elapsed();
-                assert!(waited < GIVEN_BACK, "no room after {waited:?}: {:?}", assembly.meter().progress());
-                tokio::time::sleep(Duration::from_secs(5)).await;
+            assert_eq!(client.send("PUT", &path(0, 0), "", Bytes::new()).await.0, 507);
+        });
+        let first = cairn::dev::directories::path(Self::dir(), 1);
+        assert!(Reserve::load(self.files.shared(), &first).unwrap().usage().log_bytes > 0, "{RESERVE_FILE} is unused");
+
+        self.until_power_cut(async |world, assembly| {
+            let client = client(assembly);
+            sleep(TIMEOUT).await;
+            assert!(world.heals(assembly).await);
+            assert!(assembly.metadata().status().log.failed.is_empty(), "a full drive has not failed");
+            // The other program returns only what the deletes have freed.
+            world.files.set_plan(plan(CAPACITY, false));
+            sleep(Duration::from_secs(1)).await;
+            for size in sizes {
+                assert_eq!(client.send("PUT", &path(size, 1), "", body(size, 1)).await.0, 200, "{size} bytes");
+                written.push((size, 1));
             }
-            self.note(format!("room again after {:?}", began.elapsed()));
-            assert!(self.heals(&assembly).await);
-            assert_eq!(client.send("GET", &path(0), "", Bytes::new()).await, (200, body));
-            self.audit(&assembly).await;
-            drop(client);
-            assembly.stop().await.unwrap();
+            for &(size, number) in &written {
+                assert!(client.send("GET", &path(size, number), "", Bytes::new()).await == (200, body(size, number)));
+            }
+            world.audit(assembly).await;
         });
     }
 }

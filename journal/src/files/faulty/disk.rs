@@ -134,6 +134,9 @@ impl Disk {
         if self.shown.contains_key(path) || self.dirs.contains(path) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
+        if self.plan.filled {
+            return self.check_power().and(Err(io::ErrorKind::StorageFull.into()));
+        }
         let fate = self.change(Operation::Name, path)?;
         let id = self.next_id;
         self.next_id += 1;
@@ -208,6 +211,7 @@ impl Disk {
     pub fn space(&mut self) -> io::Result<Space> {
         self.check_power()?;
         let available_bytes = self.plan.capacity_bytes.saturating_sub(self.used_bytes());
+        let available_bytes = if self.plan.filled { 0 } else { available_bytes };
         Ok(Space { available_bytes, total_bytes: self.plan.capacity_bytes })
     }
 
@@ -366,7 +370,7 @@ impl Disk {
     fn change_file(&mut self, id: FileId, path: &Path, change: Change) -> io::Result<()> {
         self.check_power()?;
         let needed = self.inode(id).shown.pages_needed(&change) * PAGE_BYTES;
-        if needed > 0 && self.used_bytes() + needed > self.plan.capacity_bytes {
+        if needed > 0 && (self.plan.filled || self.used_bytes() + needed > self.plan.capacity_bytes) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let fate = self.change(Operation::Write, path)?;

@@ -37,6 +37,8 @@ pub struct FaultPlan {
     pub cache_miss: f64,
     /// The size of the disk.
     pub capacity_bytes: u64,
+    /// Whether another program has taken every free block, and takes each one that is freed. No file can be created or grow.
+    pub filled: bool,
     /// Whether the device can be read past the kernel's memory.
     pub device_reads: bool,
     /// Whether holes can be punched.
@@ -53,6 +55,7 @@ impl Default for FaultPlan {
             sync_error: 0.0,
             cache_miss: 0.0,
             capacity_bytes: 1 << 40,
+            filled: false,
             device_reads: true,
             punches: true,
             tears_holes: false,

@@ -31,7 +31,8 @@ pub(crate) fn form<S: RowSource + ?Sized>(
     if zone.len() > topology::NAME_BYTES_MAX {
         return Err(malformed("the zone's name is too long"));
     }
-    let row = ClusterRow { id: *cluster, function: context.function, formed: context.time, buckets_made: 0 };
+    let row =
+        ClusterRow { id: *cluster, function: context.function, formed: context.time, buckets_made: 0, full: None };
     rows.put(&(), row)?;
     rows.put(
         node,

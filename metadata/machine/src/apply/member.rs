@@ -15,6 +15,7 @@
 
 use cairn_core::NodeId;
 
+use crate::apply::capacity::set_full;
 use crate::apply::context::Context;
 use crate::apply::topology::{
     DRIVES_MAX, NAME_BYTES_MAX, NOTHING_REPORTED, add_drives, following_standard, set_drive_state,
@@ -99,6 +100,7 @@ pub(crate) fn remove<S: RowSource + ?Sized>(
         }
         set_drive_state(rows, context, id, drive.state, DriveState::Removed)?;
     }
+    set_full(rows, node, false)?;
     rows.remove::<NodeRow>(&node)?;
     Ok(Outcome::Done)
 }
@@ -135,8 +137,9 @@ pub(crate) fn seat<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, voter: 
 }
 
 pub(crate) fn dismiss<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, member: u64) -> Result<Outcome, Stop> {
-    if rows.get::<VoterRow>(&member)?.is_none() {
-        return Err(unknown("member"));
+    // A node that takes no part in the log stores no rows. If it still runs under another id, it reports again.
+    if let Some(node) = rows.get::<VoterRow>(&member)?.ok_or_else(|| unknown("member"))?.node {
+        set_full(rows, node, false)?;
     }
     let nodes = rows.all::<NodeRow>(&[Table::Node as u8])?;
     let voters = nodes.iter().filter(|(_, node)| node.voter.is_some()).count();
@@ -145,6 +148,7 @@ pub(crate) fn dismiss<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, memb
             if voters < 2 {
                 return Err(malformed("it is the last voter"));
             }
+            set_full(rows, NodeRow::parse_key(&key)?, false)?;
             rows.put_at(&key, NodeRow { voter: None, ..(*node).clone() })?;
         }
     }

@@ -113,6 +113,7 @@ pub(crate) fn delete<S: RowSource + ?Sized>(
     let (version, null, marker) = match (choice, object.versioning) {
         (VersionChoice::Newest, Versioning::Enabled | Versioning::Suspended) => {
             judge(conditions, object.newest.as_deref())?;
+            super::capacity::admit_marker(rows)?;
             let null = object.versioning == Versioning::Suspended;
             let version = object.add(rows, context, VersionKind::DeleteMarker, null)?;
             (Some(version), null, true)

@@ -71,6 +71,7 @@ impl Operation {
             Self::AdmitMember { node } => plain("AdmitMember", format!("node={node}")),
             Self::SeatVoter { voter } => plain("SeatVoter", format!("member={voter}")),
             Self::SetZone(node, zone) => plain("SetZone", format!("node={node} zone={zone:?}")),
+            Self::ReportFull(node, full) => plain("ReportFull", format!("node={node} full={full}")),
             Self::LetVote(node, may) => plain("LetVote", format!("node={node} may={may}")),
             Self::SetLocation(Location { node, address, drives }) => {
                 let address = address.as_deref().unwrap_or("-");

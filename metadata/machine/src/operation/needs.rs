@@ -53,6 +53,7 @@ impl Operation {
                 | Self::RegisterSession { .. }
                 | Self::EndSession { last_renewal: Some(_), .. }
                 | Self::ReportRun { .. }
+                | Self::ReportFull(..)
                 | Self::RegisterNode { .. }
                 | Self::SeatVoter { .. }
                 | Self::RaiseFunction { .. }

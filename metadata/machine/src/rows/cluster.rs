@@ -1,6 +1,6 @@
 //! The row that says what the cluster is.
 
-use cairn_core::{ClusterId, WallTime};
+use cairn_core::{ClusterId, NodeId, WallTime};
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
@@ -22,9 +22,17 @@ pub struct ClusterRow {
     /// How often a bucket was made, ever: the first one ends the time in which STANDARD follows the drives.
     #[n(3)]
     pub buckets_made: u64,
+    /// The nodes whose metadata drives are full, in ascending order; absent if there are none.
+    #[n(4)]
+    pub full: Option<Vec<NodeId>>,
 }
 
 impl ClusterRow {
+    /// The nodes whose metadata drives are full. While there is one, operations that add rows are refused.
+    pub fn full_nodes(&self) -> &[NodeId] {
+        self.full.as_deref().unwrap_or_default()
+    }
+
     /// Whether all members know a version of the function, as far as these rows go.
     pub fn knows<S: RowSource + ?Sized>(rows: &S, function: u8) -> Result<bool, RowError> {
         Ok(Self::get(rows, &())?.is_some_and(|cluster| cluster.function >= function))
@@ -39,6 +47,10 @@ impl Row for ClusterRow {
 
     fn read_key(bytes: &[u8]) -> Option<()> {
         bytes.is_empty().then_some(())
+    }
+
+    fn weight(&self) -> usize {
+        64 + 9 * self.full_nodes().len()
     }
 
     cbor_row!();

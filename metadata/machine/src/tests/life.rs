@@ -14,6 +14,7 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         ("set_quota", Operation::SetQuota(BucketId(9 << 16), Quota { bytes: Some(1 << 40), objects: None })),
         ("remove_node", Operation::RemoveNode(NodeId(11))),
         ("set_zone", Operation::SetZone(NodeId(11), "east".into())),
+        ("report_full", Operation::ReportFull(NodeId(11), true)),
         ("let_vote", Operation::LetVote(NodeId(11), false)),
         (
             "set_location",

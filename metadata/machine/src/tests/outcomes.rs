@@ -43,6 +43,7 @@ pub(super) fn every_outcome() -> Vec<(&'static str, Outcome)> {
         ("no_lock", refused(Refusal::NoLock)),
         ("versioning_required", refused(Refusal::VersioningRequired)),
         ("quota_exceeded", refused(Refusal::QuotaExceeded { most: 5, unit: QuotaUnit::Objects })),
+        ("insufficient_capacity", refused(Refusal::InsufficientCapacity)),
         ("node_in_use", refused(Refusal::NodeInUse { what: "so".into() })),
     ]
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use cairn_core::DriveId;
 use cairn_journal::files::Files;
+use cairn_journal::files::faulty::FaultPlan;
 
 use super::fleet::{Fleet, all, bytes_of, entries, vote};
 use crate::{LogRecord, OpLogError, Orders, Refusal};
@@ -178,4 +179,20 @@ async fn a_rotten_group_comes_from_another_drive() {
     let (log, mut recovered) = fleet.open().await.unwrap();
     assert_eq!(all(&mut recovered).await.len(), 41);
     assert_eq!(log.read(0..40, usize::MAX).await.unwrap().len(), 40);
+}
+
+#[tokio::test]
+async fn full_drives_are_not_reported_as_missing() {
+    let fleet = filled(1).await;
+    // After a crash the log needs new segments.
+    let (log, _) = fleet.open().await.unwrap();
+    fleet.crash();
+    drop(log);
+    let fill =
+        |filled| fleet.disks.iter().for_each(|(_, disk)| disk.set_plan(FaultPlan { filled, ..FaultPlan::default() }));
+    fill(true);
+    let error = fleet.open().await.map(drop).unwrap_err();
+    assert!(matches!(error, OpLogError::Full { .. }), "{error}");
+    fill(false);
+    assert_eq!(all(&mut fleet.open().await.unwrap().1).await.len(), 41);
 }

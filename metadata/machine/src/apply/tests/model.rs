@@ -65,10 +65,21 @@ enum Background {
     Pass,
     Collect,
     Retire,
-    Move { stripe: usize, position: u8, drive: u64 },
-    Rewrite { extents: Vec<usize> },
-    State { drive: u64, to: DriveState },
+    Move {
+        stripe: usize,
+        position: u8,
+        drive: u64,
+    },
+    Rewrite {
+        extents: Vec<usize>,
+    },
+    State {
+        drive: u64,
+        to: DriveState,
+    },
     HalfWritten,
+    /// A node is full while an object is written to this key.
+    Full(usize),
     Repeat,
 }
 
@@ -113,6 +124,7 @@ fn background() -> impl Strategy<Value = Background> {
         2 => prop::collection::vec(0usize..12, 1..5).prop_map(|extents| Background::Rewrite { extents }),
         1 => (3..DRIVES, state).prop_map(|(drive, to)| Background::State { drive, to }),
         1 => Just(Background::HalfWritten),
+        1 => (0..KEYS.len()).prop_map(Background::Full),
         1 => Just(Background::Repeat),
     ]
 }
@@ -414,6 +426,14 @@ impl Model {
                 if from != DriveState::Active || self.active().len() > 3 {
                     self.lab.set_state(*drive, from, *to);
                 }
+            }
+            Background::Full(key) => {
+                assert_eq!(self.lab.alone(Operation::ReportFull(NODE, true)), Outcome::Done);
+                let stripe = StripeId(self.lab.write(GATE));
+                let mut operations = packed(stripe, vec![put_in(self.bucket, KEYS[*key], stripe, 0)]);
+                operations[0] = make_on(stripe, &self.active()[..3]);
+                assert_eq!(refusal(&self.lab.propose(GATE, operations)[1]), Some(&Refusal::InsufficientCapacity));
+                assert_eq!(self.lab.alone(Operation::ReportFull(NODE, false)), Outcome::Done);
             }
             Background::HalfWritten => {
                 let (manifest, stripe) = (ManifestId(self.lab.write(GATE)), StripeId(self.lab.write(GATE)));

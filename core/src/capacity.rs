@@ -1,0 +1,40 @@
+//! Classifies how full a drive is. The status command, the metrics and the log all use this one definition.
+
+use crate::chunk_store::DriveHealth;
+use crate::units::{GIB, MIB};
+
+/// A drive with less free space than this cannot be relied on to take the chunk of a large extent.
+const FULL_BELOW_BYTES: u64 = 16 * MIB;
+
+/// A drive is nearly full from this percentage on.
+const NEARLY_FULL_PERCENT: u8 = 90;
+
+/// How full a drive is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fullness {
+    /// It has space.
+    #[default]
+    Normal,
+    /// It takes writes, and more capacity should be planned.
+    NearlyFull,
+    /// It takes no more data. It is not failed: reads and deletes work.
+    Full,
+}
+
+impl DriveHealth {
+    /// The share of the filesystem that is not free for data, in percent. `None` if the drive does not answer.
+    pub fn used_percent(&self) -> Option<u8> {
+        let used = u128::from(self.total_bytes.saturating_sub(self.available_bytes));
+        u8::try_from((100 * used).checked_div(u128::from(self.total_bytes))?).ok()
+    }
+
+    /// How full the drive is. A large filesystem that mostly holds other data, as on a laptop, is not nearly full while it has
+    /// a GiB free and more than the drive already stores.
+    pub fn fullness(&self) -> Fullness {
+        match self.used_percent() {
+            Some(_) if self.available_bytes < FULL_BELOW_BYTES => Fullness::Full,
+            Some(NEARLY_FULL_PERCENT..) if self.available_bytes < self.allocated_bytes.max(GIB) => Fullness::NearlyFull,
+            _ => Fullness::Normal,
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! The metadata reserve of a drive: one preallocated file that takes over when the filesystem has no free space.
+//!
+//! [`Reserve`] is a [`Files`] for the paths below a drive's directory. While the filesystem has space, every call passes
+//! through. When creating or extending a file fails for lack of space, the rest of that file is stored in the reserve:
+//!
+//! ```text
+//! runs/17.run        | ordinary file (the prefix) | extent | extent |
+//!                                                     |        |
+//! metadata.reserve   | table | table | .... | extent | .... | extent | .... |
+//! ```
+//!
+//! Removing such a file returns its extents to the reserve and never to the filesystem, so a program that takes every
+//! freed block cannot take these. Using the reserve needs no new inode, directory entry or block.
+//!
+//! - `store`: the reserve file, and the order in which changes become durable
+//! - `allocator`: which ranges of it are in use; `table`: the persisted list of files
+//! - `file`: an open file that may continue in the reserve; `set`: the reserves of all drives of a node
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use cairn_core::units::MIB;
+
+use super::{DirEntry, File, Files, Space, is_full};
+
+mod allocator;
+mod file;
+mod set;
+mod store;
+mod table;
+
+use file::ReserveFile;
+pub use set::Reserves;
+use store::Store;
+
+/// The name of the reserve in a drive's directory.
+pub const RESERVE_FILE: &str = "metadata.reserve";
+
+/// The part of a reserve that runs may not use, so that a compaction cannot stop the operation log.
+pub const LOG_SHARE_BYTES: u64 = 32 * MIB;
+
+/// The size of a reserve, and how much of it is in use.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ReserveUsage {
+    /// The length of the reserve file.
+    pub size_bytes: u64,
+    /// The part of it that holds files.
+    pub used_bytes: u64,
+    /// The part of that which holds files other than runs: the operation log and a few small files.
+    pub log_bytes: u64,
+}
+
+/// The files below one drive's directory, backed by its reserve.
+#[derive(Debug)]
+pub struct Reserve {
+    files: Arc<dyn Files>,
+    root: PathBuf,
+    store: Arc<Store>,
+    /// Held during [`Self::resize`], so that a disk that hangs blocks one thread at most.
+    resizing: Mutex<()>,
+}
+
+impl Reserve {
+    /// Opens the reserve in a directory that the caller has locked. Writes nothing; without a file the reserve is empty
+    /// until [`Self::resize`] creates one.
+    pub fn load(files: Arc<dyn Files>, root: &Path) -> io::Result<Arc<Self>> {
+        let store = Arc::new(Store::open(files.clone(), root)?);
+        Ok(Arc::new(Self { files, root: root.to_owned(), store, resizing: Mutex::default() }))
+    }
+
+    /// The drive's directory.
+    pub fn root(&self) -> &Path {
+        &self.root
+    }
+
+    /// The current size and use. Does not wait for the disk.
+    pub fn usage(&self) -> ReserveUsage {
+        self.store.usage()
+    }
+
+    /// Grows the reserve to `bytes_min`, as far as the filesystem has space, or shrinks it to that size if it is larger than
+    /// `bytes_max`, as far as its end is unused. Returns the filesystem's space afterwards.
+    ///
+    /// Lack of space is not an error: compare [`Self::usage`]. Fails with `WouldBlock` while another call is running.
+    pub fn resize(&self, bytes_min: u64, bytes_max: u64) -> io::Result<Space> {
+        let _resizing = self.resizing.try_lock().map_err(|_| io::ErrorKind::WouldBlock)?;
+        let (size, space) = (self.usage().size_bytes, self.files.space(&self.root)?);
+        if size < bytes_min {
+            match self.store.grow(bytes_min.min(size.saturating_add(space.available_bytes))) {
+                Err(error) if is_full(&error) => {}
+                grown => grown?,
+            }
+        } else if size > bytes_max {
+            self.store.shrink(bytes_min)?;
+        } else {
+            return Ok(space);
+        }
+        self.files.space(&self.root)
+    }
+
+    /// A path's name in the table: relative to the drive's directory, which may be mounted elsewhere later.
+    fn name<'a>(&self, path: &'a Path) -> io::Result<&'a str> {
+        let name = path.strip_prefix(&self.root).ok().and_then(Path::to_str);
+        name.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the path is outside the drive's directory"))
+    }
+
+    fn remove_ordinary(&self, path: &Path) -> io::Result<()> {
+        match self.files.remove(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+}
+
+impl Files for Reserve {
+    fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        let name = self.name(path)?;
+        if self.store.get(name).is_some() {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        Ok(Arc::new(match self.files.create(path) {
+            Ok(file) => ReserveFile::new(self.store.clone(), name, Some(file), None),
+            Err(error) if is_full(&error) => {
+                ReserveFile::new(self.store.clone(), name, None, Some(self.store.add(name, 0)?))
+            }
+            Err(error) => return Err(error),
+        }))
+    }
+
+    /// An ordinary file is returned as it is: only the handle that created a file can continue it in the reserve.
+    fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        let name = self.name(path)?;
+        let Some(stored) = self.store.get(name) else { return self.files.open(path) };
+        let prefix = (stored.prefix_bytes > 0).then(|| self.files.open(path)).transpose()?;
+        Ok(Arc::new(ReserveFile::new(self.store.clone(), name, prefix, Some(stored))))
+    }
+
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.files.create_dir_all(path)
+    }
+
+    fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
+        let mut entries = self.files.list(path)?;
+        let stored = self.store.names_in(Path::new(self.name(path)?));
+        entries.extend(stored.into_iter().map(|name| DirEntry { name, is_dir: false }));
+        entries.sort_by(|a, b| a.name.cmp(&b.name));
+        entries.dedup();
+        Ok(entries)
+    }
+
+    /// A file without a prefix hides an ordinary file of the same name, so the table's commit is the atomic step.
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let (old, new) = (self.name(from)?, self.name(to)?);
+        let (source, target) = (self.store.get(old), self.store.get(new));
+        if source.iter().chain(&target).any(|stored| stored.prefix_bytes > 0) {
+            return Err(io::Error::new(io::ErrorKind::Unsupported, "the file is partly stored in the reserve"));
+        }
+        if source.is_some() {
+            self.remove_ordinary(from)?;
+            return self.store.rename(old, new);
+        }
+        self.files.rename(from, to)?;
+        if target.is_some() {
+            self.files.sync_dir(to.parent().unwrap_or(&self.root))?;
+            self.store.remove(new)?;
+        }
+        Ok(())
+    }
+
+    /// After a crash before the directory is synced, the prefix may reappear alone, like a file whose writing was cut short.
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        let name = self.name(path)?;
+        if self.store.get(name).is_none() {
+            return self.files.remove(path);
+        }
+        self.remove_ordinary(path)?;
+        self.store.remove(name)
+    }
+
+    fn sync_dir(&self, path: &Path) -> io::Result<()> {
+        self.files.sync_dir(path)?;
+        self.store.sync_names()
+    }
+
+    fn space(&self, path: &Path) -> io::Result<Space> {
+        self.files.space(path)
+    }
+
+    fn reserved_bytes(&self) -> u64 {
+        self.store.free_bytes()
+    }
+}
+
+#[cfg(test)]
+mod tests;

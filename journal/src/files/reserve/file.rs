@@ -1,0 +1,200 @@
+//! An open file that is ordinary until the filesystem refuses to extend it, and continues in the reserve from there.
+
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+
+use super::store::{Store, Stored};
+use crate::files::{File, is_full};
+
+#[derive(Debug)]
+pub(super) struct ReserveFile {
+    store: Arc<Store>,
+    name: String,
+    /// The whole file, or its prefix. `None` only if all of the file is in the reserve.
+    ordinary: Option<Arc<dyn File>>,
+    /// The length of `ordinary` after its last successful change. A file has one writer.
+    length: AtomicU64,
+    stored: OnceLock<Arc<Stored>>,
+}
+
+/// Where a file is.
+enum Place<'a> {
+    Ordinary(&'a dyn File),
+    Stored(&'a Stored),
+}
+
+impl ReserveFile {
+    /// `ordinary` is empty unless `stored` is given.
+    pub fn new(store: Arc<Store>, name: &str, ordinary: Option<Arc<dyn File>>, stored: Option<Arc<Stored>>) -> Self {
+        let stored = stored.map_or_else(OnceLock::new, OnceLock::from);
+        Self { store, name: name.to_owned(), ordinary, length: AtomicU64::new(0), stored }
+    }
+
+    fn place(&self) -> Place<'_> {
+        match self.stored.get() {
+            Some(stored) => Place::Stored(stored),
+            None => Place::Ordinary(self.ordinary()),
+        }
+    }
+
+    fn ordinary(&self) -> &dyn File {
+        self.ordinary.as_deref().expect("a file without an ordinary part is in the reserve and has no prefix")
+    }
+
+    /// Applies a change that ends at `end` to the ordinary file. Returns the file's part in the reserve if the change must be
+    /// applied there instead.
+    fn try_ordinary(&self, end: u64, change: impl FnOnce(&dyn File) -> io::Result<()>) -> io::Result<Option<&Stored>> {
+        let file = match self.place() {
+            Place::Ordinary(file) => file,
+            Place::Stored(stored) => return Ok(Some(stored)),
+        };
+        let length = self.length.load(Ordering::SeqCst);
+        match change(file) {
+            Ok(()) => {
+                self.length.fetch_max(end, Ordering::SeqCst);
+                Ok(None)
+            }
+            Err(error) if is_full(&error) && end > length => {
+                // The failed call may have extended the file partly.
+                file.truncate(length)?;
+                let stored = self.store.add(&self.name, length)?;
+                Ok(Some(self.stored.get_or_init(|| stored)))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn write(&self, parts: &[Bytes], offset: u64, write: impl FnOnce(&dyn File) -> io::Result<()>) -> io::Result<()> {
+        let length: usize = parts.iter().map(Bytes::len).sum();
+        if length == 0 {
+            return Ok(());
+        }
+        let Some(stored) = self.try_ordinary(offset + length as u64, write)? else { return Ok(()) };
+        let mut bytes = Bytes::from(parts.concat());
+        let in_prefix = bytes.split_to(stored.prefix_bytes.saturating_sub(offset).min(length as u64) as usize);
+        if !in_prefix.is_empty() {
+            self.ordinary().write_all_vectored_at(&[in_prefix], offset)?;
+        }
+        self.store.write(stored, &bytes, offset.saturating_sub(stored.prefix_bytes))
+    }
+
+    /// Returns false if `read` does for any part.
+    fn read(
+        &self,
+        buffer: &mut [u8],
+        offset: u64,
+        read: impl Fn(&dyn File, &mut [u8], u64) -> io::Result<bool>,
+    ) -> io::Result<bool> {
+        let stored = match self.place() {
+            Place::Ordinary(file) => return read(file, buffer, offset),
+            Place::Stored(stored) => stored,
+        };
+        let in_prefix = stored.prefix_bytes.saturating_sub(offset).min(buffer.len() as u64);
+        let (front, mut rest) = buffer.split_at_mut(in_prefix as usize);
+        let mut complete = front.is_empty() || read(self.ordinary(), front, offset)?;
+        let start = offset.saturating_sub(stored.prefix_bytes);
+        let (file, ranges) = self.store.locate(stored, start..start + rest.len() as u64)?;
+        for range in ranges {
+            let (part, behind) = rest.split_at_mut((range.end - range.start) as usize);
+            complete &= read(file, part, range.start)?;
+            rest = behind;
+        }
+        Ok(complete)
+    }
+}
+
+impl File for ReserveFile {
+    fn write_all_vectored_at(&self, parts: &[Bytes], offset: u64) -> io::Result<()> {
+        self.write(parts, offset, |file| file.write_all_vectored_at(parts, offset))
+    }
+
+    fn write_all_vectored_at_device(&self, parts: &[Bytes], offset: u64) -> io::Result<()> {
+        self.write(parts, offset, |file| file.write_all_vectored_at_device(parts, offset))
+    }
+
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.read(buffer, offset, |file, part, at| file.read_exact_at(part, at).map(|()| true)).map(drop)
+    }
+
+    fn read_exact_at_cached(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
+        self.read(buffer, offset, |file, part, at| file.read_exact_at_cached(part, at))
+    }
+
+    fn read_exact_at_device(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.read(buffer, offset, |file, part, at| file.read_exact_at_device(part, at).map(|()| true)).map(drop)
+    }
+
+    fn will_read(&self, offset: u64, length: u64) {
+        if let Place::Ordinary(file) = self.place() {
+            file.will_read(offset, length);
+        }
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        match self.place() {
+            Place::Ordinary(file) => file.sync_data(),
+            Place::Stored(stored) => {
+                if stored.prefix_bytes > 0 {
+                    self.ordinary().sync_data()?;
+                }
+                self.store.sync()
+            }
+        }
+    }
+
+    fn allocate(&self, length: u64) -> io::Result<()> {
+        match self.try_ordinary(length, |file| file.allocate(length))? {
+            Some(stored) => self.store.write(stored, &Bytes::new(), length.saturating_sub(stored.prefix_bytes)),
+            None => Ok(()),
+        }
+    }
+
+    fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
+        match self.place() {
+            Place::Ordinary(file) => file.punch(offset, length),
+            Place::Stored(_) => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+
+    fn next_data(&self, offset: u64) -> io::Result<Option<u64>> {
+        match self.place() {
+            Place::Ordinary(file) => file.next_data(offset),
+            Place::Stored(_) => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+
+    fn truncate(&self, length: u64) -> io::Result<()> {
+        match self.place() {
+            Place::Ordinary(file) => file.truncate(length).map(|()| self.length.store(length, Ordering::SeqCst)),
+            Place::Stored(stored) => match length.checked_sub(stored.prefix_bytes) {
+                Some(bytes) if bytes < stored.bytes() => self.store.truncate(stored, bytes),
+                Some(bytes) => self.store.write(stored, &Bytes::new(), bytes),
+                None => Err(io::ErrorKind::Unsupported.into()),
+            },
+        }
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        match self.place() {
+            Place::Ordinary(file) => file.len(),
+            Place::Stored(stored) => Ok(stored.prefix_bytes + stored.bytes()),
+        }
+    }
+
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        match self.place() {
+            Place::Ordinary(file) => file.allocated_bytes(),
+            Place::Stored(_) => self.len(),
+        }
+    }
+
+    fn try_lock(&self) -> io::Result<bool> {
+        match self.place() {
+            Place::Ordinary(file) => file.try_lock(),
+            Place::Stored(_) => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+}

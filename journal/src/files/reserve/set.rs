@@ -1,0 +1,73 @@
+//! The reserves of all drives of a node, as one [`Files`] that routes each path to its drive.
+
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, PoisonError, RwLock};
+
+use super::Reserve;
+use crate::files::{DirEntry, File, Files, Space};
+
+/// The reserves of a node. A path that is on none of their drives is not found.
+#[derive(Debug, Default)]
+pub struct Reserves(RwLock<Vec<Arc<Reserve>>>);
+
+impl Reserves {
+    /// Adds a drive's reserve, in place of an earlier one in the same directory.
+    pub fn insert(&self, reserve: Arc<Reserve>) {
+        let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|known| known.root() != reserve.root());
+        all.push(reserve);
+    }
+
+    /// Drops a reserve, so that its disk can be unmounted.
+    pub fn forget(&self, reserve: &Arc<Reserve>) {
+        self.0.write().unwrap_or_else(PoisonError::into_inner).retain(|known| !Arc::ptr_eq(known, reserve));
+    }
+
+    /// The reserve of the drive that a path is on.
+    pub fn of(&self, path: &Path) -> io::Result<Arc<Reserve>> {
+        let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let above = all.iter().filter(|reserve| path.starts_with(reserve.root()));
+        above.max_by_key(|reserve| reserve.root()).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
+    /// The most that the operation log uses of any reserve. Does not wait for a disk.
+    pub fn log_bytes_max(&self) -> u64 {
+        let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        all.iter().map(|reserve| reserve.usage().log_bytes).max().unwrap_or(0)
+    }
+}
+
+impl Files for Reserves {
+    fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        self.of(path)?.create(path)
+    }
+
+    fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        self.of(path)?.open(path)
+    }
+
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.of(path)?.create_dir_all(path)
+    }
+
+    fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
+        self.of(path)?.list(path)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.of(from)?.rename(from, to)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.of(path)?.remove(path)
+    }
+
+    fn sync_dir(&self, path: &Path) -> io::Result<()> {
+        self.of(path)?.sync_dir(path)
+    }
+
+    fn space(&self, path: &Path) -> io::Result<Space> {
+        self.of(path)?.space(path)
+    }
+}

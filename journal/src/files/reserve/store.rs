@@ -1,0 +1,334 @@
+//! The reserve file, and the order in which changes to it become durable.
+//!
+//! ```text
+//! commit:  sync the data -> write one copy of the table -> sync -> write the other copy -> sync
+//! ```
+//!
+//! The table therefore never names bytes that are not durable, one copy is always whole, and damage to one copy loses
+//! nothing. An extent is reused only after a commit that no longer lists it, and after its last reader has closed the file.
+//! After a failed write or sync the state of the device is unknown, and all changes are refused until the next start.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use bytes::Bytes;
+use cairn_core::units::MIB;
+
+use super::allocator::{Allocator, Class, UNIT_BYTES, first_bytes, locate, total_bytes};
+use super::table::{DATA_START, Entry, FILES_MAX, NAME_BYTES_MAX, SLOT_BYTES, Table};
+use super::{RESERVE_FILE, ReserveUsage};
+use crate::files::{File, Files};
+
+/// The longest log segment that is stored here: the largest group fits. The journal falls back to a short segment, which is
+/// purged sooner.
+const LOG_FILE_BYTES_MAX: u64 = 20 * MIB;
+
+static ZEROS: [u8; UNIT_BYTES as usize] = [0; UNIT_BYTES as usize];
+
+#[derive(Debug)]
+pub(super) struct Store {
+    files: Arc<dyn Files>,
+    root: PathBuf,
+    backing: OnceLock<Arc<dyn File>>,
+    /// Serializes all changes and is held during their I/O. Readers do not take it.
+    writer: Mutex<Writer>,
+    /// Whether the table on the device differs from the one in memory.
+    dirty: AtomicBool,
+    names: Mutex<BTreeMap<String, Arc<Stored>>>,
+    allocator: Arc<Mutex<Allocator>>,
+}
+
+#[derive(Debug, Default)]
+struct Writer {
+    sequence: u64,
+    /// The copy of the table that a commit writes first: not the one that was loaded, which may be the only whole one.
+    first_slot: u64,
+    failure: Option<String>,
+}
+
+/// The part of one file that is in the reserve. Dropping it frees its extents.
+#[derive(Debug)]
+pub(super) struct Stored {
+    pub prefix_bytes: u64,
+    class: Class,
+    layout: Mutex<Layout>,
+    allocator: Arc<Mutex<Allocator>>,
+}
+
+#[derive(Debug, Default)]
+struct Layout {
+    bytes: u64,
+    extents: Vec<Range<u64>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn damaged(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("{RESERVE_FILE} is damaged: {what}"))
+}
+
+fn exhausted() -> io::Error {
+    io::Error::new(io::ErrorKind::StorageFull, "the filesystem and the metadata reserve are full")
+}
+
+impl Stored {
+    /// How many bytes follow the prefix.
+    pub fn bytes(&self) -> u64 {
+        lock(&self.layout).bytes
+    }
+}
+
+impl Drop for Stored {
+    fn drop(&mut self) {
+        let layout = self.layout.get_mut().unwrap_or_else(PoisonError::into_inner);
+        lock(&self.allocator).trim(self.class, &mut layout.extents, 0);
+    }
+}
+
+impl Store {
+    pub fn open(files: Arc<dyn Files>, root: &Path) -> io::Result<Self> {
+        let store = Self {
+            files,
+            root: root.to_owned(),
+            backing: OnceLock::new(),
+            writer: Mutex::default(),
+            dirty: AtomicBool::new(false),
+            names: Mutex::default(),
+            allocator: Arc::default(),
+        };
+        match store.files.open(&root.join(RESERVE_FILE)) {
+            Ok(file) => store.load(&**store.backing.get_or_init(|| file))?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+        Ok(store)
+    }
+
+    fn load(&self, file: &dyn File) -> io::Result<()> {
+        let length = file.len()?;
+        if lock(&self.allocator).set_size(length) < DATA_START {
+            return Ok(());
+        }
+        let (slot, table, differ) = match (Table::read(file, 0)?, Table::read(file, 1)?) {
+            (Some(first), Some(second)) if first.sequence < second.sequence => (1, second, true),
+            (Some(first), second) => (0, first.clone(), second != Some(first)),
+            (None, Some(second)) => (1, second, true),
+            (None, None) => return Err(damaged("neither copy of its table is valid")),
+        };
+        *lock(&self.writer) = Writer { sequence: table.sequence, first_slot: 1 - slot, failure: None };
+        self.dirty.store(differ, Ordering::SeqCst);
+        let mut orphans = false;
+        for Entry { name, prefix_bytes, stored_bytes, extents } in table.entries {
+            // The prefix is missing if the file's creation or removal was interrupted. The rest is useless without it.
+            let prefix = (prefix_bytes > 0).then(|| self.files.open(&self.root.join(&name))).transpose();
+            if prefix.is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+                orphans = true;
+                continue;
+            }
+            let class = Class::of(&name);
+            let claimed = extents.iter().all(|extent| lock(&self.allocator).claim(class, extent));
+            if !claimed || total_bytes(&extents) < stored_bytes {
+                return Err(damaged("its table lists extents that it does not have"));
+            }
+            let layout = Mutex::new(Layout { bytes: stored_bytes, extents });
+            let stored = Stored { prefix_bytes, class, layout, allocator: self.allocator.clone() };
+            lock(&self.names).insert(name, Arc::new(stored));
+        }
+        // The old table must not be paired with a new ordinary file of the same name.
+        if orphans { self.change(|writer| self.commit(writer)) } else { Ok(()) }
+    }
+
+    pub fn usage(&self) -> ReserveUsage {
+        lock(&self.allocator).usage()
+    }
+
+    pub fn free_bytes(&self) -> u64 {
+        lock(&self.allocator).free_bytes()
+    }
+
+    pub fn get(&self, name: &str) -> Option<Arc<Stored>> {
+        lock(&self.names).get(name).cloned()
+    }
+
+    /// The names of the files in a directory, which is relative to the drive's.
+    pub fn names_in(&self, directory: &Path) -> Vec<String> {
+        let names = lock(&self.names);
+        let inside = names.keys().map(Path::new).filter(|name| name.parent() == Some(directory));
+        inside.filter_map(|name| Some(name.file_name()?.to_str()?.to_owned())).collect()
+    }
+
+    /// Durable when it returns: space that a crash gave back could be taken by another program.
+    pub fn grow(&self, bytes: u64) -> io::Result<()> {
+        let (size, bytes) = (self.usage().size_bytes, bytes - bytes % UNIT_BYTES);
+        if bytes <= size {
+            return Ok(());
+        }
+        let file = match self.backing.get() {
+            Some(file) => file,
+            None => {
+                let path = self.root.join(RESERVE_FILE);
+                let file = match self.files.create(&path) {
+                    Err(error) if error.kind() == io::ErrorKind::AlreadyExists => self.files.open(&path)?,
+                    created => created?,
+                };
+                self.files.sync_dir(&self.root)?;
+                self.backing.get_or_init(|| file)
+            }
+        };
+        file.allocate_range(size, bytes - size)?;
+        self.change(|writer| writer.check(file.sync_data()))?;
+        lock(&self.allocator).set_size(bytes);
+        Ok(())
+    }
+
+    pub fn shrink(&self, bytes: u64) -> io::Result<()> {
+        let _writer = lock(&self.writer);
+        let before = self.usage().size_bytes;
+        let size = lock(&self.allocator).set_size(bytes.max(DATA_START));
+        if size < before { self.backing()?.truncate(size) } else { Ok(()) }
+    }
+
+    /// Adds an empty file behind a prefix. Durable with the next sync.
+    pub fn add(&self, name: &str, prefix_bytes: u64) -> io::Result<Arc<Stored>> {
+        self.change(|_| {
+            let mut names = lock(&self.names);
+            if self.free_bytes() == 0 || names.len() >= FILES_MAX || name.len() > NAME_BYTES_MAX {
+                return Err(exhausted());
+            }
+            let (class, allocator) = (Class::of(name), self.allocator.clone());
+            let stored = Arc::new(Stored { prefix_bytes, class, layout: Mutex::default(), allocator });
+            names.insert(name.to_owned(), stored.clone());
+            self.dirty.store(true, Ordering::SeqCst);
+            Ok(stored)
+        })
+    }
+
+    pub fn remove(&self, name: &str) -> io::Result<()> {
+        self.change(|writer| {
+            let _until_committed = lock(&self.names).remove(name);
+            self.commit(writer)
+        })
+    }
+
+    pub fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        if to.len() > NAME_BYTES_MAX {
+            return Err(io::ErrorKind::InvalidInput.into());
+        }
+        self.change(|writer| {
+            let mut names = lock(&self.names);
+            let stored = names.remove(from).ok_or(io::ErrorKind::NotFound)?;
+            let _until_committed = names.insert(to.to_owned(), stored);
+            drop(names);
+            self.commit(writer)
+        })
+    }
+
+    /// Writes bytes at an offset behind the prefix, and zeros between the file's end and that offset.
+    pub fn write(&self, stored: &Stored, bytes: &Bytes, offset: u64) -> io::Result<()> {
+        self.change(|writer| {
+            let (file, end) = (self.backing()?, offset + bytes.len() as u64);
+            let (gap, targets) = {
+                let mut layout = lock(&stored.layout);
+                let missing = end.saturating_sub(total_bytes(&layout.extents));
+                let too_long = stored.class == Class::Log && end > LOG_FILE_BYTES_MAX;
+                if missing > 0
+                    && (too_long || !lock(&self.allocator).extend(stored.class, &mut layout.extents, missing))
+                {
+                    return Err(exhausted());
+                }
+                (locate(&layout.extents, layout.bytes..offset), locate(&layout.extents, offset..end))
+            };
+            for range in gap {
+                let zeros = |at: u64| Bytes::from_static(&ZEROS[..(range.end - at).min(UNIT_BYTES) as usize]);
+                let parts: Vec<Bytes> = range.clone().step_by(ZEROS.len()).map(zeros).collect();
+                writer.check(file.write_all_vectored_at(&parts, range.start))?;
+            }
+            let mut rest = bytes.clone();
+            for range in targets {
+                let part = rest.split_to((range.end - range.start) as usize);
+                writer.check(file.write_all_vectored_at(&[part], range.start))?;
+            }
+            let mut layout = lock(&stored.layout);
+            if end > layout.bytes {
+                layout.bytes = end;
+                self.dirty.store(true, Ordering::SeqCst);
+            }
+            Ok(())
+        })
+    }
+
+    /// Shortens a file to `bytes` behind its prefix, durably.
+    pub fn truncate(&self, stored: &Stored, bytes: u64) -> io::Result<()> {
+        self.change(|writer| {
+            lock(&stored.layout).bytes = bytes;
+            self.commit(writer)?;
+            let mut layout = lock(&stored.layout);
+            lock(&self.allocator).trim(stored.class, &mut layout.extents, bytes);
+            Ok(())
+        })
+    }
+
+    /// The reserve file, and the ranges of it that hold a range behind a file's prefix.
+    pub fn locate(&self, stored: &Stored, range: Range<u64>) -> io::Result<(&dyn File, Vec<Range<u64>>)> {
+        let layout = lock(&stored.layout);
+        if range.end > layout.bytes {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        Ok((self.backing()?, locate(&layout.extents, range)))
+    }
+
+    /// Makes all files in the reserve durable.
+    pub fn sync(&self) -> io::Result<()> {
+        self.change(|writer| match self.dirty.load(Ordering::SeqCst) {
+            true => self.commit(writer),
+            false => writer.check(self.backing()?.sync_data()),
+        })
+    }
+
+    /// Makes the names of the files durable. Costs nothing while the reserve is not in use.
+    pub fn sync_names(&self) -> io::Result<()> {
+        if self.dirty.load(Ordering::SeqCst) { self.sync() } else { Ok(()) }
+    }
+
+    fn backing(&self) -> io::Result<&dyn File> {
+        self.backing.get().map(|file| &**file).ok_or_else(exhausted)
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Writer) -> io::Result<T>) -> io::Result<T> {
+        let mut writer = lock(&self.writer);
+        match &writer.failure {
+            Some(why) => Err(io::Error::other(format!("an earlier write to {RESERVE_FILE} failed: {why}"))),
+            None => change(&mut writer),
+        }
+    }
+
+    fn commit(&self, writer: &mut Writer) -> io::Result<()> {
+        let file = self.backing()?;
+        let entry = |(name, stored): (&String, &Arc<Stored>)| {
+            let layout = lock(&stored.layout);
+            let extents = first_bytes(&layout.extents, layout.bytes);
+            Entry { name: name.clone(), prefix_bytes: stored.prefix_bytes, stored_bytes: layout.bytes, extents }
+        };
+        writer.sequence += 1;
+        let table = Table { sequence: writer.sequence, entries: lock(&self.names).iter().map(entry).collect() };
+        let bytes = [Bytes::from(table.encode())];
+        writer.check(file.sync_data())?;
+        for slot in [writer.first_slot, 1 - writer.first_slot] {
+            writer.check(file.write_all_vectored_at(&bytes, slot * SLOT_BYTES).and_then(|()| file.sync_data()))?;
+        }
+        self.dirty.store(false, Ordering::SeqCst);
+        Ok(())
+    }
+}
+
+impl Writer {
+    fn check(&mut self, result: io::Result<()>) -> io::Result<()> {
+        result.inspect_err(|error| self.failure = Some(error.to_string()))
+    }
+}

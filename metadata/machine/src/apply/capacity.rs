@@ -1,0 +1,71 @@
+//! Admission while metadata drives are full. Every node stores all rows, so while one node reports that it is full,
+//! operations that add rows are refused for the whole cluster. Deletes, garbage collection, repair and membership go on.
+
+use cairn_core::NodeId;
+
+use crate::apply::transaction::{Stop, Transaction, unknown};
+use crate::operation::Operation;
+use crate::outcome::{Outcome, Refusal};
+use crate::rows::access_key::AccessKeyRow;
+use crate::rows::cluster::ClusterRow;
+use crate::rows::topology::NodeRow;
+use crate::source::RowSource;
+
+/// Records a node's own report.
+pub(crate) fn report<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    node: NodeId,
+    full: bool,
+) -> Result<Outcome, Stop> {
+    if rows.get::<NodeRow>(&node)?.is_none() {
+        return Err(unknown("node"));
+    }
+    set_full(rows, node, full).map(|()| Outcome::Done)
+}
+
+/// Adds a node to the full nodes, or removes it.
+pub(crate) fn set_full<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    node: NodeId,
+    full: bool,
+) -> Result<(), Stop> {
+    let cluster = rows.must::<ClusterRow>(&())?;
+    let mut nodes = cluster.full_nodes().to_vec();
+    match (nodes.binary_search(&node), full) {
+        (Err(at), true) => nodes.insert(at, node),
+        (Ok(at), false) => drop(nodes.remove(at)),
+        _ => return Ok(()),
+    }
+    rows.put(&(), ClusterRow { full: (!nodes.is_empty()).then_some(nodes), ..(*cluster).clone() })
+}
+
+/// Refuses an operation that adds rows or makes them longer. Called only while a node is full.
+///
+/// Stripes are not refused: repair needs them, and one that receives no extent is dropped when it is settled. Neither are
+/// retention, legal holds and a new secret for a key: they protect data, and add a few bytes to an existing row at most.
+pub(crate) fn admit<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, operation: &Operation) -> Result<(), Stop> {
+    let adds = match operation {
+        Operation::PutAccessKey { id, root: false, .. } => rows.get::<AccessKeyRow>(id)?.is_none(),
+        Operation::CreateBucket { .. }
+        | Operation::PutBucketConfig { .. }
+        | Operation::PutObject { .. }
+        | Operation::AddManifestPage { .. }
+        | Operation::AddSharedPage { .. }
+        | Operation::CreateUpload { .. }
+        | Operation::PutPart { .. }
+        | Operation::AddPartsPage { .. }
+        | Operation::CompleteUpload { .. }
+        | Operation::SetObjectTags { tags: Some(_), .. }
+        | Operation::SetObjectAcl { acl: Some(_), .. } => true,
+        _ => false,
+    };
+    if adds { Err(Refusal::InsufficientCapacity.into()) } else { Ok(()) }
+}
+
+/// Refuses a new delete marker while a node is full.
+pub(crate) fn admit_marker<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<(), Stop> {
+    match rows.must::<ClusterRow>(&())?.full_nodes() {
+        [] => Ok(()),
+        _ => Err(Refusal::InsufficientCapacity.into()),
+    }
+}

@@ -1,0 +1,192 @@
+//! Keeps the metadata reserves of this node's drives at the size that its rows need, and reacts when space runs out.
+//!
+//! ```text
+//! a drive is low on space      the log keeps no history and is flushed every few MiB, so that it fits into the reserve
+//! the log fills its share      appends are delayed, so that flushes keep up
+//! too few drives have space    the node reports that it is full, and the cluster refuses everything that adds rows
+//! ```
+//!
+//! The reserve is sized for the worst case, in which another program takes every freed block and all metadata ends up in it.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use cairn_core::follow::Receiver;
+use cairn_core::units::{KIB, MIB};
+use cairn_journal::files::reserve::{LOG_SHARE_BYTES, Reserve, Reserves};
+use cairn_machine::rows::cluster::ClusterRow;
+use cairn_machine::rows::topology::NodeRow;
+use cairn_machine::{Operation, Row, RowError};
+use futures::future::join_all;
+
+use crate::config::RunPlaces;
+use crate::node::Inner as Node;
+use crate::view::RowsAt;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A drive that takes longer to report its space or to resize its reserve is left out of that round.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A reserve grows in steps of this size.
+const STEP_BYTES: u64 = 4 * MIB;
+
+/// A drive is low on space below this. Chunks always leave more than this free.
+const LOW_BELOW_BYTES: u64 = 32 * MIB;
+
+/// A drive has no space for more metadata when less than this is free beside a complete reserve.
+const FULL_BELOW_BYTES: u64 = 8 * MIB;
+
+/// It has space again from this much on. The gap is wider than what a flush frees, so that the state does not flap.
+const RESUME_FROM_BYTES: u64 = 24 * MIB;
+
+/// What one append takes on a drive at most beside its entries: a block for the group's header, and padding.
+pub(crate) const APPEND_OVERHEAD_BYTES: u64 = 8 * KIB;
+
+/// The longest delay of one append. Shorter than an election timeout, because Raft waits meanwhile.
+const DELAY_MAX: Duration = Duration::from_millis(500);
+
+/// The size of each drive's reserve, for rows of this size: the log's share, one flush of a small overlay, and three times the
+/// rows. That is for the runs themselves, the tombstones and garbage rows of deleting everything, and a compaction's output.
+fn reserve_bytes(row_bytes: u64) -> u64 {
+    (LOG_SHARE_BYTES + 8 * MIB).saturating_add(row_bytes.saturating_mul(3)).next_multiple_of(STEP_BYTES)
+}
+
+/// How long an append of this many bytes waits when the log uses `log_bytes` of a reserve.
+pub(crate) fn append_delay(log_bytes: u64, bytes: u64) -> Option<Duration> {
+    let bytes_per_ms = match log_bytes * 4 / LOG_SHARE_BYTES {
+        0 | 1 => return None,
+        2 => KIB,
+        _ => 64,
+    };
+    Some(Duration::from_millis((bytes + APPEND_OVERHEAD_BYTES) / bytes_per_ms).min(DELAY_MAX))
+}
+
+/// What the monitor found last.
+#[derive(Debug, Default)]
+pub(crate) struct SpaceState {
+    /// Whether this node has too few drives with space.
+    node_full: AtomicBool,
+    /// Whether this node or any other is full.
+    cluster_full: AtomicBool,
+    /// The run directories on drives without space.
+    crowded: Mutex<BTreeSet<PathBuf>>,
+}
+
+impl SpaceState {
+    pub(crate) fn is_node_full(&self) -> bool {
+        self.node_full.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_cluster_full(&self) -> bool {
+        self.cluster_full.load(Ordering::Relaxed)
+    }
+
+    /// Whether a run directory is on a drive without space.
+    pub(crate) fn is_crowded(&self, directory: &Path) -> bool {
+        self.crowded.lock().unwrap_or_else(PoisonError::into_inner).contains(directory)
+    }
+}
+
+/// One drive after its reserve was resized.
+#[derive(Debug, Clone, Copy)]
+struct Measured {
+    /// What the filesystem has free, less what the reserve lacks, plus what it has too much.
+    spare_bytes: u64,
+    low: bool,
+}
+
+fn measure(reserve: &Reserve, target: u64) -> std::io::Result<Measured> {
+    // The overlay grows and is flushed all the time. Where there is space, the reserve does not follow it down.
+    let mut space = reserve.resize(target, target.saturating_mul(3))?;
+    if space.available_bytes < LOW_BELOW_BYTES {
+        space = reserve.resize(target, target)?;
+    }
+    let usage = reserve.usage();
+    let spare_bytes = space.available_bytes.saturating_add(usage.size_bytes).saturating_sub(target);
+    Ok(Measured { spare_bytes, low: space.available_bytes < LOW_BELOW_BYTES || usage.log_bytes >= 2 * STEP_BYTES })
+}
+
+/// Runs until the node is closed. Reporting is separate from measuring, which must go on without a quorum.
+pub(crate) async fn monitor(node: Arc<Node>, reserves: Arc<Reserves>, places: Receiver<RunPlaces>) {
+    let measuring = async {
+        loop {
+            let places = places.borrow().clone();
+            check(&node, &reserves, &places).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    };
+    let reporting = async {
+        loop {
+            if let Err(error) = report(&node).await {
+                tracing::error!(%error, "cannot read which nodes are full");
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    };
+    let stopping = node.tasks.stopping();
+    tokio::select! {
+        biased;
+        () = stopping.cancelled() => {}
+        _ = node.failure.happened() => {}
+        () = measuring => {}
+        () = reporting => {}
+    }
+}
+
+async fn check(node: &Node, reserves: &Reserves, places: &RunPlaces) {
+    let rows = node.rows.stats();
+    let target = reserve_bytes(rows.run_bytes + rows.overlay_bytes + rows.frozen_bytes);
+    let one = async |directory: &PathBuf| {
+        let reserve = reserves.of(directory).ok()?;
+        let measured = tokio::time::timeout(CHECK_TIMEOUT, node.config.work.run(move || measure(&reserve, target)));
+        // A drive that fails or hangs is not full. The log and the chunk store report it when they write there.
+        let failed = |error: &std::io::Error| tracing::debug!(?directory, %error, "cannot check a drive's space");
+        Some((directory.clone(), measured.await.ok()?.inspect_err(failed).ok()?))
+    };
+    let drives: Vec<(PathBuf, Measured)> =
+        join_all(places.directories.iter().map(one)).await.into_iter().flatten().collect();
+
+    let state = &node.applied.space;
+    let lacks_space = |(directory, measured): &&(PathBuf, Measured)| {
+        measured.spare_bytes < if state.is_crowded(directory) { RESUME_FROM_BYTES } else { FULL_BELOW_BYTES }
+    };
+    let crowded: BTreeSet<PathBuf> = drives.iter().filter(lacks_space).map(|(path, _)| path.clone()).collect();
+    let full = drives.len() - crowded.len() < places.copies.min(drives.len());
+    if state.node_full.swap(full, Ordering::Relaxed) != full {
+        match full {
+            true => tracing::warn!(
+                directories = ?crowded,
+                "metadata drives are full: writes are refused; reads and deletes go on. Delete objects or add drives"
+            ),
+            false => tracing::info!("metadata drives have space again"),
+        }
+    }
+    if full {
+        state.cluster_full.store(true, Ordering::Relaxed);
+    }
+    *state.crowded.lock().unwrap_or_else(PoisonError::into_inner) = crowded;
+    node.applied.set_low_space(drives.iter().any(|(_, measured)| measured.low));
+}
+
+/// Proposes this node's state if the rows say otherwise. A report that is lost or arrives late is corrected by a later round.
+async fn report(node: &Node) -> Result<(), RowError> {
+    let (state, id) = (&node.applied.space, node.config.node);
+    let full = state.is_node_full();
+    let differs = {
+        let rows = RowsAt(node.rows.view());
+        let Some(cluster) = ClusterRow::get(&rows, &())? else { return Ok(()) };
+        state.cluster_full.store(full || !cluster.full_nodes().is_empty(), Ordering::Relaxed);
+        cluster.full_nodes().contains(&id) != full && NodeRow::get(&rows, &id)?.is_some()
+    };
+    if differs {
+        match node.proposer.without_session(&[Operation::ReportFull(id, full)]).await {
+            Ok(answer) => drop(node.has_applied(answer.index).await),
+            Err(error) => tracing::debug!(%error, full, "the node's capacity report was not committed; retrying"),
+        }
+    }
+    Ok(())
+}
