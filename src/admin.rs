@@ -340,6 +340,8 @@ impl AdminApi for Admin {
                 Ok(status) => json(StatusCode::OK, &status),
                 Err(error) => json(StatusCode::SERVICE_UNAVAILABLE, &Failure { error }),
             },
+            (&Method::GET, "quarantine") => repair::quarantine::list(self).await,
+            (&Method::POST, "quarantine/purge") => repair::quarantine::purge(&self.client, query).await,
             (&Method::GET, "log") => self.log(query).await,
             (&Method::GET, "buckets") => self.buckets(query).await,
             (&Method::POST, "buckets/quota") => match bucket::quota::change(&self.client, query).await {

@@ -226,6 +226,9 @@ impl Assembly {
         let root_key = RootKeySources { demanded: root_key.demanded, saved: Some(saved) };
         let credentials = root_key::settle(&parts, &core, &rooms, root_key, String::new()).await?;
         let client = core.node.client(SessionKind::Gateway).await?;
+        if beginning.orders.accept_loss && core.node.covered().is_none() {
+            cairn_repair::quarantine::suspect_rollback(&client).await?;
+        }
         let changes = topology::settle(&client, &rooms, &beginning).await?;
         topology::record_location(&client, &rooms, None).await;
         rooms.mark_formed()?;

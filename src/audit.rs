@@ -135,6 +135,8 @@ pub struct Inventory {
     pub garbage: u64,
     /// Chunks that no row names: of writes that are under way or have failed. The census condemns what stays.
     pub unnamed: u64,
+    /// Those of the unnamed chunks that are quarantined.
+    pub quarantined: u64,
     /// Why it could not be compared to the end, if it could not.
     pub problem: Option<String>,
 }

@@ -102,6 +102,7 @@ pub async fn run(args: &AdminArgs) -> anyhow::Result<Report> {
     let of_cluster = async {
         let status: Status = serde_json::from_slice(&ask::any(&targets, STATUS_PATH, &*clock).await?)?;
         let mut report = examine(&status);
+        report.add((Vec::from_iter(status.quarantine.warning()), Vec::new()));
         let found: Vec<Examined> = serde_json::from_slice(&ask::any(&targets, NODES_PATH, &*clock).await?)?;
         report.add(nodes::judge(&found));
         report.add(expiry::judge(found.iter().map(|node| (node.name(), node.certificates)), clock.wall()));

@@ -1,6 +1,7 @@
 //! What an operator orders of repair: over HTTP, as an operation of the log, and as a command.
 
 pub mod command;
+pub mod quarantine;
 
 use cairn_machine::operation::RepairOrder;
 use cairn_machine::{Operation, Outcome};

@@ -120,7 +120,7 @@ pub fn status(status: &Status) -> String {
     for job in jobs::under_way(&repair.jobs) {
         line(&mut text, &format!("          {}", jobs::sentence(job)));
     }
-    for warning in status.damage_warnings() {
+    for warning in status.damage_warnings().chain(status.quarantine.warning()) {
         line(&mut text, &format!("Warning   {warning}"));
     }
     for advice in &status.advice {

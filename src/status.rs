@@ -32,6 +32,7 @@ pub use self::capacity::Capacity;
 pub use self::engine::Engine;
 pub use self::exposure::Exposure;
 use crate::names::Names;
+use crate::repair::quarantine::Quarantine;
 
 /// All of it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -73,6 +74,9 @@ pub struct Status {
     pub drives: Vec<Drive>,
     /// What the repair daemon has done and is doing.
     pub repair: Repair,
+    /// Chunks that are kept because the metadata may have been rolled back.
+    #[serde(default)]
+    pub quarantine: Quarantine,
 }
 
 impl Status {
@@ -379,6 +383,7 @@ pub fn gather(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Status, Ro
         nodes: sources.nodes.clone(),
         drives,
         repair: repair(rows, progress, sources)?,
+        quarantine: Quarantine::of(&redundancy),
     };
     capacity::add(&mut status, rows, sources)?;
     Ok(status)

@@ -148,9 +148,9 @@ pub async fn take(rows: &(impl RowSource + Sync), scope: Scope<'_>) -> Result<Ce
         let named = names_by_drive(&page, &placed, holders.len());
         let looked = holders.iter_mut().zip(named).map(|((drive, holder), expected)| {
             let (drive, garbage, patience) = (*drive, &garbage, config.drive_patience);
-            async move { holder.look(drives, drive, range, expected, garbage, patience).await }
+            async move { holder.look(drives, drive, range, expected, (rows, garbage), patience).await }
         });
-        let mut held: Vec<Held> = join_all(looked).await;
+        let mut held = join_all(looked).await.into_iter().collect::<Result<Vec<Held>, _>>()?;
         // For positions on drives that the log does not know.
         held.push(Held::GivenUp);
         // After the first page: a drive of another node that has just answered is known to be there.
@@ -177,6 +177,7 @@ pub async fn take(rows: &(impl RowSource + Sync), scope: Scope<'_>) -> Result<Ce
     let redundancy = &mut census.redundancy;
     (redundancy.survives_nodes, redundancy.survives_zones) = (grounds.domains.nodes(), grounds.domains.zones());
     redundancy.drives_unlisted = holders.iter().filter(|(_, holder)| *holder == Holder::Silent).count() as u64;
+    redundancy.quarantine.incomplete |= redundancy.drives_unlisted > 0 || garbage.is_partial();
     census.plan.order();
     if census.redundancy.drives_unlisted > 0 {
         // A drive that does not answer is back soon, or declared lost soon. What fits until then is not worth moving data.
@@ -269,7 +270,8 @@ impl Census {
             let listed = matches!(held, Held::Otherwise { .. });
             self.redundancy.ranges_compared += u64::from(listed || matches!(held, Held::AsNamed));
             self.redundancy.ranges_listed += u64::from(listed);
-            if let Held::Otherwise { suspected, orphans, .. } = held {
+            if let Held::Otherwise { suspected, orphans, quarantine, .. } = held {
+                self.redundancy.quarantine.merge(quarantine);
                 self.redundancy.orphans_suspected += suspected;
                 orphans.into_iter().for_each(|chunk| self.plan.condemn(Orphan { chunk, drive: *drive }));
             }

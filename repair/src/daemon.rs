@@ -292,6 +292,18 @@ impl Loop {
         redundancy.as_of_index = Some(view.index());
         redundancy.as_of = Some(parts.clock.wall());
         drop(view);
+        // Before any orphan of this census is condemned.
+        if redundancy.quarantine.detect_rollback(&parts.client).await? {
+            return Ok(Next::Again);
+        }
+        let chunks = redundancy.quarantine.chunks();
+        if chunks > 0 && chunks != parts.meter.redundancy().quarantine.chunks() {
+            tracing::warn!(
+                chunks,
+                sessions = redundancy.quarantine.sessions.len(),
+                "chunks are quarantined because the metadata may have been rolled back; see `cairn repair quarantine ls`"
+            );
+        }
         parts.meter.publish(redundancy, std::mem::take(&mut census.away));
         parts.meter.jobs().found(&census.backlog);
         parts.meter.update(|progress| progress.passes += 1);

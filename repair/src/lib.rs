@@ -9,6 +9,7 @@
 //! ```
 //!
 //! - [`census`]: one pass over all stripes beside what each drive says it holds; finds what is missing and what is orphaned
+//! - [`quarantine`]: unreferenced chunks that a rollback of the metadata may have orphaned, which only an operator gives up
 //! - [`plan`]: what is to be done, as data; a plan runs twice without harm
 //! - [`supervise`]: which drives are declared lost because their nodes are dead, and which come back
 //! - [`pace`]: how fast data may be moved, by what an operator wishes and by how long clients wait
@@ -51,6 +52,7 @@ pub mod meter;
 pub mod moments;
 pub mod pace;
 pub mod plan;
+pub mod quarantine;
 pub mod rebalance;
 pub mod recode;
 pub mod reporting;

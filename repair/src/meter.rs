@@ -11,6 +11,7 @@ use crate::exposure::Away;
 use crate::exposure::count::Exposure;
 use crate::jobs::Jobs;
 use crate::lease::Leadership;
+use crate::quarantine::Quarantine;
 
 /// What the last finished pass found.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -52,6 +53,9 @@ pub struct Redundancy {
     /// Chunks that no stripe named when the rows were read: orphans, or writes under way. Where very much waits to be deleted, only those
     /// of a part of all chunks.
     pub orphans_suspected: u64,
+    /// Unreferenced chunks that are kept until an operator purges them. They are not counted as suspected orphans.
+    #[serde(skip)]
+    pub quarantine: Quarantine,
     /// Ranges of names on a drive that were compared by their hash.
     pub ranges_compared: u64,
     /// Those of them that did not agree, so that the names themselves were read.

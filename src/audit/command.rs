@@ -51,6 +51,11 @@ pub fn show(report: &Report) -> String {
     for (drive, problem) in report.drives.iter().filter_map(|drive| Some((drive, problem(drive)?))) {
         line(format!("  - drive {} ({}): {problem}", drive.id, drive.label));
     }
+    let inventories = report.drives.iter().filter_map(|drive| drive.inventory.as_ref());
+    let quarantined: u64 = inventories.map(|inventory| inventory.quarantined).sum();
+    if quarantined > 0 {
+        line(format!("  - {quarantined} chunks that no row names are quarantined; see `cairn repair quarantine ls`"));
+    }
     line(String::new());
     line(format!(
         "{} rows at index {} in {:.1} s: {} stripes, {} extents, {} of them with {} in the metadata",

@@ -14,6 +14,7 @@ use cairn_machine::row::{Row, Table, table_end};
 use cairn_machine::rows::garbage::GarbageRow;
 use cairn_machine::rows::stripe::StripeRow;
 use cairn_machine::{RowError, RowSource};
+use cairn_repair::quarantine::Quarantine;
 use futures::future::join_all;
 
 use super::{Imbalance, Inventory};
@@ -34,6 +35,7 @@ pub(super) struct Comparison<'a> {
     found: BTreeMap<DriveId, Inventory>,
     garbage: BTreeSet<(DriveId, ChunkName)>,
     unnamed: BTreeSet<(DriveId, ChunkName)>,
+    quarantine: BTreeMap<DriveId, Quarantine>,
     missing: Vec<(DriveId, ChunkName)>,
     after: Option<StripeId>,
 }
@@ -57,6 +59,7 @@ impl<'a> Comparison<'a> {
             found: which.map(|drive| (drive, Inventory::default())).collect(),
             garbage: garbage(rows)?,
             unnamed: BTreeSet::new(),
+            quarantine: BTreeMap::new(),
             missing: Vec::new(),
             after: None,
         })
@@ -96,6 +99,7 @@ impl<'a> Comparison<'a> {
                             inventory.garbage += 1;
                         } else {
                             inventory.unnamed += 1;
+                            self.quarantine.entry(drive).or_default().count(rows, name.write, 0)?;
                             if self.unnamed.len() < NAMES_MAX {
                                 self.unnamed.insert((drive, name));
                             }
@@ -122,6 +126,10 @@ impl<'a> Comparison<'a> {
             if named || garbage.contains(&(*drive, *name)) {
                 self.found.entry(*drive).or_default().unnamed -= 1;
             }
+        }
+        for (drive, quarantine) in &mut self.quarantine {
+            quarantine.recheck(newer)?;
+            self.found.entry(*drive).or_default().quarantined = quarantine.chunks();
         }
         let told = self.missing.iter().map(|(drive, name)| Imbalance {
             of: format!("chunk {name}"),

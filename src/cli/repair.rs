@@ -30,6 +30,34 @@ pub enum RepairCommand {
     /// Look at everything now, and not only when it is time to.
     #[command(after_help = "Example:\n  cairn repair run && cairn repair status")]
     Run(AdminArgs),
+    /// List or purge chunks that were written after a point to which the metadata was rolled back.
+    #[command(subcommand, after_help = "Examples:\n  cairn repair quarantine ls\n  cairn repair quarantine purge")]
+    Quarantine(QuarantineCommand),
+}
+
+/// Commands for the quarantine.
+#[derive(Debug, Subcommand)]
+pub enum QuarantineCommand {
+    /// List the quarantined chunks by the session that wrote them, as of the last census.
+    #[command(after_help = "Examples:\n  cairn repair quarantine ls\n  cairn repair quarantine ls --json")]
+    Ls(AdminArgs),
+    /// Delete the quarantined chunks for good. Lists them first and asks for confirmation.
+    ///
+    /// Do this only when no newer copy of the metadata will be restored. Sessions and later writes that are not in the list stay quarantined.
+    #[command(
+        after_help = "Examples:\n  cairn repair quarantine purge\n  cairn repair quarantine purge --yes --json --token TOKEN    # for scripts"
+    )]
+    Purge {
+        /// Do not ask for confirmation.
+        #[arg(long)]
+        yes: bool,
+        /// Purge only if the quarantine is still what `ls --json` listed with this token.
+        #[arg(long)]
+        token: Option<String>,
+        /// The server to contact.
+        #[command(flatten)]
+        server: AdminArgs,
+    },
 }
 
 /// What can be asked and ordered of where data is.

@@ -77,6 +77,8 @@ fn stored(registry: &mut Registry, status: &Status) {
     number(registry, "objects", "Objects, without delete markers", stored.objects);
     number(registry, "versions", "Versions of all kinds", stored.versions);
     number(registry, "stored_bytes", "The sizes of all versions", stored.bytes);
+    number(registry, "quarantine_chunks", "Chunks kept after a suspected rollback", status.quarantine.chunks);
+    number(registry, "quarantine_bytes", "The size of the quarantined chunks", status.quarantine.bytes);
     number(registry, "bucket_quotas", "Buckets that may hold so much and no more", stored.quotas);
     number(
         registry,

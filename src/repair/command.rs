@@ -20,6 +20,7 @@ use crate::status::{Repair, Status};
 /// Does what was typed, and prints how repair stands then.
 pub async fn run(command: &RepairCommand) -> anyhow::Result<()> {
     let server = match command {
+        RepairCommand::Quarantine(command) => return super::quarantine::run(command).await,
         RepairCommand::Status(server) => server,
         RepairCommand::Pause(server) => ordered(server, RepairOrder::Pause(true)).await?,
         RepairCommand::Resume(server) => ordered(server, RepairOrder::Pause(false)).await?,

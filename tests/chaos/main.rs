@@ -25,6 +25,7 @@ mod packing;
 mod pages;
 mod profiles;
 mod quota;
+mod rollback;
 mod rolling;
 mod scrubbing;
 mod secret;

@@ -240,6 +240,8 @@ async fn too_many_missing_disks_are_named_with_what_going_on_would_cost() {
     let server = Launch::server(CAIRN, &state, &drives[..3]).args(&["--without", &names, "--accept-loss"]).start();
     let (text, _) = server.ask(&["status"]);
     assert!(text.contains("disk-1"), "{text}");
+    let (log, _) = server.ask(&["log", "tail"]);
+    assert!(log.contains("SuspectRollback"), "{log}");
     server.stop();
     refused(&Launch::server(CAIRN, &state, &drives), &["disk-"]);
 }

@@ -18,6 +18,8 @@ use cairn_gateway::GatewayConfig;
 use cairn_harness::seed;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFiles};
 use cairn_journal::{Files, Shell};
+use cairn_machine::Row as _;
+use cairn_machine::rows::quarantine::QuarantineRow;
 use cairn_repair::RepairConfig;
 use cairn_rows::MemoryOverlays;
 use rand::rngs::StdRng;
@@ -266,6 +268,8 @@ impl World {
     /// The rows agree with each other: every invariant that can be checked from rows alone.
     async fn audit(&mut self, assembly: &Assembly) {
         let view = assembly.client().read().await.unwrap();
+        let quarantine = QuarantineRow::get(&view, &()).unwrap().unwrap_or_default();
+        assert_eq!(quarantine.rollback_before.0, 0, "a crash or a partition was taken for a rollback");
         let findings = cairn_machine::check::check(&view).unwrap();
         assert!(findings.is_empty(), "{findings:#?}");
     }

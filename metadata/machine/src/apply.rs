@@ -24,6 +24,7 @@ mod manifest;
 mod member;
 mod object;
 mod profile;
+mod quarantine;
 mod quota;
 mod repair;
 mod request;
@@ -250,6 +251,8 @@ fn dispatch<S: RowSource + ?Sized>(
         Operation::OrderRepair(order) => repair::order(rows, context, *order),
         Operation::Profile(change) => profile::change(rows, context, change),
         Operation::Condemn { chunk, drive } => garbage::condemn(rows, context, *chunk, *drive),
+        Operation::SuspectRollback => quarantine::suspect_rollback(rows, context),
+        Operation::PurgeQuarantine(last) => quarantine::purge(rows, *last),
         Operation::Collected { garbage } => garbage::collected(rows, garbage),
     }
 }

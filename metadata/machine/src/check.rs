@@ -59,6 +59,7 @@ pub const CHECKERS: &[Checker] = &[
     Checker { name: "drives_are_indexed_by_node", invariant: 6, run: stripes::drives_are_indexed_by_node },
     Checker { name: "only_the_living_hold", invariant: 6, run: sessions::only_the_living_hold },
     Checker { name: "garbage_is_unnamed", invariant: 7, run: stripes::garbage_is_unnamed },
+    Checker { name: "ended_sessions_are_bounded", invariant: 7, run: sessions::ended_sessions_are_bounded },
     Checker { name: "references_balance", invariant: 11, run: contents::references_balance },
     Checker { name: "stripe_lives_balance", invariant: 11, run: contents::stripe_lives_balance },
     Checker { name: "bucket_ledgers_balance", invariant: 11, run: ledgers::bucket_ledgers_balance },

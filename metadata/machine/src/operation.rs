@@ -20,7 +20,7 @@ mod repair_order;
 
 use cairn_core::{
     BucketId, BucketName, ChunkName, ClusterId, DriveId, ExtentId, Geometry, LogIndex, NodeId, ObjectKey, SessionId,
-    StripeId, StripeShape, VersionId,
+    StripeId, StripeShape, VersionId, WriteId,
 };
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
@@ -333,7 +333,7 @@ pub enum Operation {
         #[n(3)]
         offset: u64,
     },
-    /// Makes an orphan garbage. Refused while the stripe's row names it, or its session could still commit it.
+    /// Makes an orphan garbage. Refused while the stripe's row names it, its session could still commit it, or it is quarantined.
     #[n(21)]
     Condemn {
         /// Which chunk.
@@ -658,4 +658,10 @@ pub enum Operation {
     /// A node reports whether its metadata drives are full. While any node's are, operations that add rows are refused.
     #[n(85)]
     ReportFull(#[n(0)] NodeId, #[n(1)] bool),
+    /// The metadata may have been rolled back: quarantines the last writes of sessions older than the proposer's.
+    #[n(90)]
+    SuspectRollback,
+    /// An operator gives up the quarantined chunks of a session, up to and including this write.
+    #[n(91)]
+    PurgeQuarantine(#[n(0)] WriteId),
 }

@@ -235,6 +235,10 @@ pub enum Refusal {
         #[n(0)]
         what: String,
     },
+    /// The chunk may hold data that a rollback removed from the metadata. Only an operator can give it up.
+    #[n(90)]
+    #[error("the chunk is quarantined")]
+    Quarantined,
 }
 
 /// What a quota counts.

@@ -86,6 +86,12 @@ pub enum Table {
     UploadRetirement = 0x42,
     /// The drives of each node that are not removed.
     NodeDrive = 0x5A,
+    /// Sessions that have ended.
+    EndedSession = 0x5B,
+    /// The order in which ended sessions are forgotten.
+    EndedSessionSlot = 0x5C,
+    /// The state of the quarantine: one row.
+    Quarantine = 0x5D,
 }
 
 /// One type of row.

@@ -15,6 +15,7 @@ pub mod lock;
 pub mod manifest;
 pub mod object;
 pub mod profile;
+pub mod quarantine;
 pub mod repair;
 pub mod session;
 pub mod spent;

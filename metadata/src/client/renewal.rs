@@ -117,9 +117,14 @@ async fn say(node: &Node, session: &Arc<Session>) -> Result<Published, Failed> {
     };
     let renewal =
         Operation::RenewSession { id: session.id(), commits_from: said.commits_from, reads_from: said.reads_from };
+    // Not the index of the response: that of a repeated request is later than the one at which it took effect.
+    let earliest = LogIndex(node.rows.applied().0 + 1);
     let answer = node.proposer.in_session(session, &[renewal]).await.map_err(Failed::Propose)?;
     match answer.outcomes.as_slice() {
-        [Outcome::Done] => Ok(said),
+        [Outcome::Done] => {
+            session.marks().renewed(earliest);
+            Ok(said)
+        }
         [Outcome::Refused(Refusal::SessionEnded)] => Err(Failed::Ended),
         other => panic!("a renewal has one outcome of two kinds, and not {other:?}"),
     }

@@ -8,6 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::LogIndex;
+use cairn_machine::rows::quarantine::first_counter_after_renewal;
+
+/// The bits of the counter that keep running when it jumps, so that its low bits stay evenly distributed.
+const RUNNING_BITS: u64 = 0xFFFF;
 
 /// What a session has said, or may say, in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,7 +25,10 @@ pub(crate) struct Published {
 /// The tickets and views that are out.
 #[derive(Debug)]
 pub(crate) struct Marks {
+    registered: LogIndex,
     next_counter: u64,
+    /// The next write jumps to this counter. Not before, or an idle session would always have a new mark to publish.
+    counter_min: u64,
     tickets: BTreeSet<u64>,
     views: BTreeMap<LogIndex, u32>,
     /// No view is opened below this any more: what was published, or where the session began.
@@ -30,11 +37,27 @@ pub(crate) struct Marks {
 
 impl Marks {
     pub(crate) fn new(registered: LogIndex) -> Self {
-        Self { next_counter: 1, tickets: BTreeSet::new(), views: BTreeMap::new(), floor: registered }
+        Self {
+            registered,
+            next_counter: 1,
+            counter_min: 0,
+            tickets: BTreeSet::new(),
+            views: BTreeMap::new(),
+            floor: registered,
+        }
     }
 
-    /// A counter never given before. At a million a second they last for half a million years.
+    /// The log has committed a renewal at `index` or later. Counters say so from now on, which lets metadata that is rolled
+    /// back to before the renewal recognize their chunks.
+    pub(crate) fn renewed(&mut self, index: LogIndex) {
+        self.counter_min = first_counter_after_renewal(self.registered, index).unwrap_or(self.counter_min);
+    }
+
+    /// A counter never given before. The jumps leave half of all counters, which last for ever at a million a second.
     pub(crate) fn next_counter(&mut self) -> u64 {
+        if self.next_counter < self.counter_min {
+            self.next_counter = self.counter_min | (self.next_counter & RUNNING_BITS);
+        }
         let counter = self.next_counter;
         self.next_counter += 1;
         counter
@@ -108,6 +131,15 @@ mod tests {
         marks.end_write(second);
         assert_eq!(at(&marks), Published { commits_from: second + 1, reads_from: LogIndex(60) });
         assert_eq!(marks.outstanding(), (0, 0));
+    }
+
+    #[test]
+    fn counter_jumps_with_the_first_write_after_a_renewal() {
+        let mut marks = Marks::new(LogIndex(10));
+        marks.renewed(LogIndex(13));
+        assert_eq!(marks.publishable(LogIndex(60)).commits_from, 1);
+        let floor = |index| first_counter_after_renewal(LogIndex(10), LogIndex(index)).unwrap();
+        assert!((floor(13)..floor(14)).contains(&marks.next_counter()));
     }
 
     #[test]

@@ -62,6 +62,11 @@ impl Garbage {
         }
     }
 
+    /// Whether only a part of all chunks is examined.
+    pub fn is_partial(&self) -> bool {
+        self.bits != 0
+    }
+
     fn looks_at(&self, chunk: &ChunkName) -> bool {
         is_in(chunk, self.bits, self.part)
     }

@@ -8,10 +8,12 @@ use cairn_core::chunk_store::{ChunkStat, RangeDigester};
 use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, StripeId, WriteId};
 use cairn_machine::rows::stripe::StripeRow;
 use cairn_machine::rows::topology::DriveState;
+use cairn_machine::{RowError, RowSource};
 
 use super::PAGE;
 use super::garbage::Garbage;
 use crate::plan::PLAN_ORPHANS_MAX;
+use crate::quarantine::Quarantine;
 
 /// Names behind `after`, up to and including `until`; from the beginning and to the end without them.
 #[derive(Debug, Clone, Copy)]
@@ -47,7 +49,18 @@ pub(super) enum Held {
         suspected: u64,
         /// Which those are, as far as a plan has room for them.
         orphans: Vec<ChunkName>,
+        /// Unreferenced chunks that are quarantined, and therefore not among the orphans.
+        quarantine: Quarantine,
     },
+}
+
+/// Why a drive could not be compared.
+#[derive(Debug, thiserror::Error)]
+enum CompareError {
+    #[error(transparent)]
+    Drive(#[from] ChunkError),
+    #[error(transparent)]
+    Rows(#[from] RowError),
 }
 
 impl Held {
@@ -77,23 +90,27 @@ impl Holder {
         drive: DriveId,
         range: Range,
         expected: Vec<ChunkName>,
-        garbage: &Garbage,
+        (rows, garbage): (&(impl RowSource + Sync), &Garbage),
         patience: Duration,
-    ) -> Held {
+    ) -> Result<Held, RowError> {
         match self {
             Self::Answers => {}
-            Self::Silent => return Held::Unknown,
-            Self::GivenUp => return Held::GivenUp,
+            Self::Silent => return Ok(Held::Unknown),
+            Self::GivenUp => return Ok(Held::GivenUp),
         }
         let compared = match drives.get(drive) {
-            Ok(store) => compare(&*store, range, expected, garbage, patience).await,
-            Err(error) => Err(error),
+            Ok(store) => compare(&*store, range, expected, (rows, garbage), patience).await,
+            Err(error) => Err(error.into()),
         };
-        compared.unwrap_or_else(|error| {
-            tracing::warn!(%drive, %error, "a drive cannot be listed");
-            *self = Self::Silent;
-            Held::Unknown
-        })
+        match compared {
+            Ok(held) => Ok(held),
+            Err(CompareError::Rows(error)) => Err(error),
+            Err(CompareError::Drive(error)) => {
+                tracing::warn!(%drive, %error, "a drive cannot be listed");
+                *self = Self::Silent;
+                Ok(Held::Unknown)
+            }
+        }
     }
 }
 
@@ -101,9 +118,9 @@ async fn compare(
     store: &dyn ChunkStore,
     range: Range,
     expected: Vec<ChunkName>,
-    garbage: &Garbage,
+    (rows, garbage): (&(impl RowSource + Sync), &Garbage),
     patience: Duration,
-) -> Result<Held, ChunkError> {
+) -> Result<Held, CompareError> {
     let mut digester = RangeDigester::default();
     expected.iter().for_each(|name| digester.add(name));
     let named = digester.finish();
@@ -111,13 +128,16 @@ async fn compare(
         return Ok(Held::AsNamed);
     }
     let mut missing: BTreeSet<ChunkName> = expected.into_iter().collect();
-    let (mut suspected, mut orphans) = (0, Vec::new());
+    let (mut suspected, mut orphans, mut quarantine) = (0, Vec::new(), Quarantine::default());
     let mut after = range.after;
     loop {
         let page = within(patience, store, store.list(after, PAGE)).await?;
         let inside = |stat: &&ChunkStat| range.until.is_none_or(|until| stat.name <= until);
         for stat in page.iter().take_while(inside) {
-            if !missing.remove(&stat.name) && garbage.leaves(store.drive(), &stat.name) {
+            if !missing.remove(&stat.name)
+                && garbage.leaves(store.drive(), &stat.name)
+                && !quarantine.count(rows, stat.name.write, stat.stored_bytes)?
+            {
                 suspected += 1;
                 // One more than there is room for: so the plan knows that there are more.
                 if orphans.len() <= PLAN_ORPHANS_MAX {
@@ -127,7 +147,7 @@ async fn compare(
         }
         after = page.last().map(|stat| stat.name);
         if page.len() < PAGE || range.until.is_some_and(|until| after > Some(until)) {
-            return Ok(Held::Otherwise { missing, suspected, orphans });
+            return Ok(Held::Otherwise { missing, suspected, orphans, quarantine });
         }
     }
 }

@@ -10,6 +10,7 @@ use cairn_core::{
     ChunkError, ChunkHead, ChunkRecord, ChunkSlice, ChunkStore, Entropy as _, LogIndex, NodeId, SessionId, StripeShape,
 };
 use cairn_machine::MapRows;
+use cairn_machine::rows::quarantine::EndedSessionRow;
 use cairn_machine::rows::stripe::PlacedChunk;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -113,6 +114,10 @@ fn world_of(count: u64) -> (MapRows, Vec<Names>) {
         .collect();
     let profile = ProfileRow { class: "STANDARD".to_owned(), geometry: Geometry::new(2, 1).unwrap() };
     rows.0.insert(ProfileRow::key(&ProfileId::STANDARD), profile.encode());
+    for session in (0..3).map(SessionId) {
+        let ended = EndedSessionRow { settled_below: u64::MAX, ..EndedSessionRow::default() };
+        rows.0.insert(EndedSessionRow::key(&session), ended.encode());
+    }
     for drive in 0..count {
         let row = DriveRow {
             node: NodeId(1),
@@ -216,6 +221,19 @@ fn what_differs_is_found_wherever_it_is() {
             census.plan.orphans.iter().map(|orphan| (orphan.drive, orphan.chunk)).collect();
         assert_eq!(condemned, orphans, "seed {seed}");
     }
+}
+
+#[test]
+fn chunks_of_an_unknown_session_are_reported_and_not_planned() {
+    let (rows, mut drives) = world();
+    let write = WriteId { session: SessionId(9), counter: 4 };
+    for (position, drive) in (0u8..).zip(&mut drives) {
+        drive.names.insert(ChunkName { stripe: StripeId(write), position, write });
+    }
+    let census = count(&rows, drives);
+    assert_eq!(census.plan, Plan::default());
+    let session = census.redundancy.quarantine.sessions[&write.session];
+    assert_eq!((session.chunks, session.last_counter), (DRIVES, 4));
 }
 
 #[test]

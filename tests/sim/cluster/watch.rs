@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 
 use cairn_core::{ChunkName, DriveId};
 use cairn_machine::row::table_end;
+use cairn_machine::rows::quarantine::QuarantineRow;
 use cairn_machine::rows::stripe::StripeRow;
 use cairn_machine::rows::topology::DriveState;
 use cairn_machine::{Row, RowSource, Table};
@@ -45,6 +46,8 @@ impl Watch {
 
     /// The rows of a node contradict no invariant, and nothing was committed to a drive that took nothing.
     pub fn look(&mut self, view: &View) {
+        let quarantine = QuarantineRow::get(view, &()).unwrap().unwrap_or_default();
+        assert_eq!(quarantine.rollback_before.0, 0, "a crash or a partition was taken for a rollback");
         let found = cairn_machine::check::check(view).unwrap();
         assert!(found.is_empty(), "at {:?}: {found:#?}", view.index());
         let index = view.index().0;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! named by a stripe --the last reference goes, or the position moves--> garbage row, keyed by the index of that
-//! orphan on a drive --Condemn-----------------------------------------> garbage row, keyed by the index of that
+//! orphan on a drive --Condemn, unless it is quarantined----------------> garbage row, keyed by the index of that
 //!
 //! garbage row --due: every session reads from its index on, and a majority of voters have it in a run-->
 //!   a drive deletes the chunk (a lost drive has nothing to delete) --Collected--> gone
@@ -17,6 +17,7 @@ use core::ops::ControlFlow;
 use cairn_core::{ChunkName, DriveId, LogIndex, WriteId};
 
 use crate::apply::context::Context;
+use crate::apply::quarantine;
 use crate::apply::session::could_commit;
 use crate::apply::stripe::change_ledger;
 use crate::apply::transaction::{Stop, Transaction, unknown};
@@ -68,6 +69,7 @@ pub(crate) fn condemn<S: RowSource + ?Sized>(
     if could_commit(rows, chunk.write)? {
         return Err(Refusal::NotDue { until: context.index }.into());
     }
+    quarantine::check(rows, chunk.write)?;
     let key = GarbageKey { index: context.index, chunk };
     if rows.get::<GarbageRow>(&key)?.is_none() {
         // The ledger never counted the orphan's bytes, so they are not taken off it when it is collected either.

@@ -3,8 +3,8 @@
 //! ```text
 //! (absent) --RegisterSession--> alive --RenewSession--> alive
 //!                                 |
-//!                                 +--EndSession, by itself-----------------------------> (absent, for ever)
-//!                                 +--EndSession, from outside, naming the last renewal-> (absent, for ever)
+//!                                 +--EndSession, by itself-----------------------------> ended, for ever
+//!                                 +--EndSession, from outside, naming the last renewal-> ended, for ever
 //! ```
 //!
 //! A lease is released with the session that holds it, and in no other way: no time stamp ends anything.
@@ -12,6 +12,7 @@
 use cairn_core::{LogIndex, NodeId, SessionId, WriteId};
 
 use crate::apply::context::Context;
+use crate::apply::quarantine;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::outcome::{Outcome, Refusal};
 use crate::row::{Row, Table};
@@ -86,6 +87,7 @@ pub(crate) fn end<S: RowSource + ?Sized>(
         None => return Err(malformed("only the session itself ends without naming its last renewal")),
     }
     rows.remove::<SessionRow>(&id)?;
+    quarantine::record_end(rows, id, &row, last_renewal.is_none())?;
     let slots_max = usize::try_from(SESSION_SLOTS).expect("1,024 fits");
     for key in rows.keys::<SlotRow>(&prefix(Table::Slot, id), slots_max)? {
         rows.remove_at::<SlotRow>(&key)?;

@@ -8,6 +8,7 @@ mod member;
 mod model;
 mod objects;
 mod profiles;
+mod quarantine;
 mod quotas;
 mod repair;
 mod requests;

@@ -30,6 +30,7 @@ use crate::rows::here::{HereLedgerRow, HereRow};
 use crate::rows::manifest::{ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
 use crate::rows::object::{ObjectRow, OlderVersionRow};
 use crate::rows::profile::ProfileRow;
+use crate::rows::quarantine::{EndedSessionRow, EndedSessionSlotRow, QuarantineRow};
 use crate::rows::repair::RepairWishesRow;
 use crate::rows::session::{LeaseRow, SessionRow, SlotRow};
 use crate::rows::spent::SpentWriteRow;
@@ -150,6 +151,9 @@ tables! {
     retirements: RetirementRow,
     upload_retirements: UploadRetirementRow,
     node_drives: NodeDriveRow,
+    ended_sessions: EndedSessionRow,
+    ended_session_slots: EndedSessionSlotRow,
+    quarantine: QuarantineRow,
 }
 
 /// The rows as the operations of one entry see them.

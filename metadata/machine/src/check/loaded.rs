@@ -14,6 +14,7 @@ use crate::rows::garbage::{GarbageKey, GarbageRow};
 use crate::rows::here::{HereLedgerRow, HereRow};
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
 use crate::rows::object::{Content, ObjectRow, OlderVersionRow};
+use crate::rows::quarantine::{EndedSessionRow, EndedSessionSlotRow};
 use crate::rows::session::{LeaseRow, SessionRow, SlotRow};
 use crate::rows::spent::SpentWriteRow;
 use crate::rows::stripe::{StripeLiveRow, StripeRow};
@@ -49,6 +50,8 @@ pub struct Loaded {
     pub(super) here_ledger: Option<HereLedgerRow>,
     pub(super) garbage: BTreeMap<GarbageKey, GarbageRow>,
     pub(super) sessions: BTreeMap<SessionId, SessionRow>,
+    pub(super) ended_sessions: BTreeMap<SessionId, EndedSessionRow>,
+    pub(super) ended_session_slots: BTreeMap<u32, EndedSessionSlotRow>,
     pub(super) slots: BTreeMap<(SessionId, u16), SlotRow>,
     pub(super) spent: BTreeMap<WriteId, SpentWriteRow>,
     pub(super) leases: Vec<LeaseRow>,
@@ -97,6 +100,8 @@ impl Loaded {
             here_ledger: HereLedgerRow::get(rows, &())?,
             garbage: table(rows)?,
             sessions: table(rows)?,
+            ended_sessions: table(rows)?,
+            ended_session_slots: table(rows)?,
             slots: table(rows)?,
             spent: table(rows)?,
             leases,

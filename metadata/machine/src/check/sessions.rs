@@ -33,6 +33,15 @@ pub(super) fn only_the_living_hold(rows: &Loaded, found: &mut Vec<String>) {
     }
 }
 
+/// Each record of an ended session has exactly one slot in the ring, which bounds their number.
+pub(super) fn ended_sessions_are_bounded(rows: &Loaded, found: &mut Vec<String>) {
+    let mut in_slots: Vec<_> = rows.ended_session_slots.values().map(|slot| slot.session).collect();
+    in_slots.sort_unstable();
+    if !in_slots.iter().eq(rows.ended_sessions.keys()) {
+        found.push(format!("{} ended sessions do not match {} slots", rows.ended_sessions.len(), in_slots.len()));
+    }
+}
+
 /// No row is longer than what one operation may write.
 pub(super) fn rows_are_bounded(rows: &Loaded, found: &mut Vec<String>) {
     found.extend(rows.overlong.iter().map(|(key, bytes)| format!("row {key} has {bytes} bytes")));

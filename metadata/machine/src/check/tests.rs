@@ -20,6 +20,7 @@ use crate::rows::object::{
     Attributes, Content, ContentHeaders, Etag, ExtentRange, ObjectRow, OlderVersionRow, VersionKind,
 };
 use crate::rows::profile::ProfileId;
+use crate::rows::quarantine::EndedSessionRow;
 use crate::rows::session::{Lease, LeaseRow, SlotRow};
 use crate::rows::stripe::{PlacedChunk, StripeLiveRow, StripeRow};
 use crate::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeDriveRow};
@@ -163,6 +164,7 @@ fn every_checker_can_fail() {
                 put(rows, &DriveId(1), DriveRow { state: DriveState::Removed, ..row });
             }),
         ),
+        ("ended_sessions_are_bounded", Box::new(|rows| put(rows, &SessionId(5), EndedSessionRow::default()))),
         ("drives_are_indexed_by_node", Box::new(|rows| put(rows, &(NodeId(2), DriveId(1)), NodeDriveRow {}))),
         (
             "only_the_living_hold",

@@ -174,6 +174,8 @@ impl Operation {
                 of("Recoded", bucket, format!("profile={}", profile.0))
             }
             Self::Condemn { chunk, drive } => plain("Condemn", format!("chunk={chunk} drive={drive}")),
+            Self::SuspectRollback => plain("SuspectRollback", String::new()),
+            Self::PurgeQuarantine(last) => plain("PurgeQuarantine", format!("last_write={last}")),
             Self::Collected { garbage } => plain("Collected", format!("chunks={}", garbage.len())),
         }
     }

@@ -37,6 +37,7 @@ pub(super) fn every_outcome() -> Vec<(&'static str, Outcome)> {
         ("amended", Outcome::Amended { version: version(), null: true }),
         ("no_such_upload", refused(Refusal::NoSuchUpload)),
         ("part_changed", refused(Refusal::PartChanged { number: 10_000 })),
+        ("quarantined", refused(Refusal::Quarantined)),
         ("marker", refused(Refusal::Marker)),
         ("admitted", Outcome::Admitted { member: 61 }),
         ("locked", refused(Refusal::Locked)),

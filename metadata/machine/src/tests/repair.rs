@@ -1,9 +1,10 @@
 //! Examples of what an operator wishes and orders of repair.
 
-use cairn_core::LogIndex;
+use cairn_core::{LogIndex, SessionId};
 
-use super::Examples;
+use super::{Examples, write};
 use crate::operation::{Operation, RepairOrder};
+use crate::rows::quarantine::{EndedSessionRow, EndedSessionSlotRow, QuarantineRow};
 use crate::rows::repair::RepairWishesRow;
 
 pub(super) fn rows(on: &mut impl Examples) {
@@ -16,6 +17,10 @@ pub(super) fn rows(on: &mut impl Examples) {
     };
     on.row("repair_wishes", &(), wishes);
     on.row("repair_no_wishes", &(), RepairWishesRow::default());
+    let ended = EndedSessionRow { registered: LogIndex(4), settled_below: 12, unseen_from: 1 << 24 };
+    on.row("ended_session", &SessionId(5), ended);
+    on.row("ended_session_slot", &7, EndedSessionSlotRow { session: SessionId(5) });
+    on.row("quarantine", &(), QuarantineRow { next_slot: 8, rollback_before: LogIndex(70) });
 }
 
 pub(super) fn operations() -> Vec<(&'static str, Operation)> {
@@ -29,5 +34,7 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         ("rebalance_stop", RepairOrder::StopRebalancing(None)),
         ("rebalance_done", RepairOrder::StopRebalancing(Some(LogIndex(70)))),
     ];
-    orders.into_iter().map(|(name, order)| (name, Operation::OrderRepair(order))).collect()
+    let quarantine =
+        [("suspect_rollback", Operation::SuspectRollback), ("purge_quarantine", Operation::PurgeQuarantine(write(3)))];
+    orders.into_iter().map(|(name, order)| (name, Operation::OrderRepair(order))).chain(quarantine).collect()
 }

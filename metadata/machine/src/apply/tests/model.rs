@@ -80,6 +80,10 @@ enum Background {
     HalfWritten,
     /// A node is full while an object is written to this key.
     Full(usize),
+    /// An orphan of a new session, which either crashes or is unknown to the metadata.
+    Orphan {
+        rolled_back: bool,
+    },
     Repeat,
 }
 
@@ -125,6 +129,7 @@ fn background() -> impl Strategy<Value = Background> {
         1 => (3..DRIVES, state).prop_map(|(drive, to)| Background::State { drive, to }),
         1 => Just(Background::HalfWritten),
         1 => (0..KEYS.len()).prop_map(Background::Full),
+        1 => prop::bool::ANY.prop_map(|rolled_back| Background::Orphan { rolled_back }),
         1 => Just(Background::Repeat),
     ]
 }
@@ -443,6 +448,18 @@ impl Model {
                 let abandon = Operation::AbandonManifest { manifest, session: GATE };
                 assert_eq!(self.lab.one(GATE, abandon), Outcome::Done);
             }
+            Background::Orphan { rolled_back } => {
+                let (session, lab) = (SessionId(1000 + self.lab.index.0), &mut self.lab);
+                if *rolled_back {
+                    assert!(quarantine::is_quarantined(lab, session, 1));
+                    assert_eq!(lab.one(REPAIR, Operation::SuspectRollback), Outcome::Done);
+                    assert_eq!(quarantine::purge(lab, session, 1), Outcome::Done);
+                } else {
+                    quarantine::register(lab, session);
+                    quarantine::expire(lab, session);
+                }
+                assert!(!quarantine::is_quarantined(lab, session, 1));
+            }
             Background::Repeat => {
                 let Some((proposal, answer)) = self.last.clone() else { return };
                 let number = proposal.request.unwrap().number;
@@ -535,7 +552,9 @@ impl Model {
         self.lab.renew(REPAIR, counter);
         assert_eq!(self.lab.one(GATE, Operation::DeleteBucket { id: self.bucket }), Outcome::Done);
         let left: Vec<u8> = self.lab.rows.0.keys().map(|key| key[0]).filter(|&table| table >= 0x0A).collect();
-        let permanent = [Table::DriveLedger, Table::NodeDrive].map(|table| table as u8);
+        let permanent =
+            [Table::DriveLedger, Table::NodeDrive, Table::EndedSession, Table::EndedSessionSlot, Table::Quarantine]
+                .map(|table| table as u8);
         assert!(left.iter().all(|table| permanent.contains(table)), "something is left: tables {left:?}");
     }
 }

@@ -1,0 +1,85 @@
+//! Keeps the records of ended sessions, and refuses to condemn quarantined chunks. See [`crate::rows::quarantine`].
+
+use cairn_core::{LogIndex, SessionId, WriteId};
+
+use crate::apply::context::Context;
+use crate::apply::transaction::{Stop, Transaction};
+use crate::outcome::{Outcome, Refusal};
+use crate::rows::quarantine::{
+    ENDED_SESSIONS_MAX, EndedSessionRow, EndedSessionSlotRow, QuarantineRow, first_counter_after_renewal,
+};
+use crate::rows::session::SessionRow;
+use crate::source::RowSource;
+
+/// Records the end of a session. If it ended itself, the metadata has its whole history and nothing of it is in doubt.
+pub(crate) fn record_end<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    id: SessionId,
+    session: &SessionRow,
+    by_itself: bool,
+) -> Result<(), Stop> {
+    let unseen_from = first_counter_after_renewal(session.registered, LogIndex(session.renewed.0 + 1));
+    let row = EndedSessionRow {
+        registered: session.registered,
+        settled_below: if by_itself { u64::MAX } else { session.commits_from },
+        unseen_from: unseen_from.unwrap_or(u64::MAX),
+    };
+    remember(rows, id, row)
+}
+
+/// Refuses a write whose unreferenced chunks are quarantined.
+pub(crate) fn check<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write: WriteId) -> Result<(), Stop> {
+    if rows.get::<SessionRow>(&write.session)?.is_some() {
+        return Ok(());
+    }
+    let ended = rows.get::<EndedSessionRow>(&write.session)?;
+    match state(rows)?.reason(ended.as_deref(), write.counter) {
+        Some(_) => Err(Refusal::Quarantined.into()),
+        None => Ok(()),
+    }
+}
+
+/// The proposer's session began after the rollback, so every session that was alive at the rollback point is older.
+pub(crate) fn suspect_rollback<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+) -> Result<Outcome, Stop> {
+    let proposer = context.session.ok_or(Refusal::SessionEnded)?;
+    let registered = rows.get::<SessionRow>(&proposer)?.ok_or(Refusal::SessionEnded)?.registered;
+    let state = state(rows)?;
+    rows.put(&(), QuarantineRow { rollback_before: state.rollback_before.max(registered), ..state })?;
+    Ok(Outcome::Done)
+}
+
+/// Turns the quarantined chunks of a session, up to and including a write, into ordinary orphans.
+pub(crate) fn purge<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, last: WriteId) -> Result<Outcome, Stop> {
+    if rows.get::<SessionRow>(&last.session)?.is_some() {
+        return Err(Refusal::Changed.into());
+    }
+    // The default row keeps every later write of an unknown session in quarantine.
+    let row = rows.get::<EndedSessionRow>(&last.session)?.map_or_else(EndedSessionRow::default, |row| *row);
+    let settled_below = row.settled_below.max(last.counter.saturating_add(1));
+    remember(rows, last.session, EndedSessionRow { settled_below, ..row })?;
+    Ok(Outcome::Done)
+}
+
+/// Writes the record of a session. A new record displaces the oldest one when the ring is full.
+fn remember<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    session: SessionId,
+    row: EndedSessionRow,
+) -> Result<(), Stop> {
+    if rows.get::<EndedSessionRow>(&session)?.is_none() {
+        let state = state(rows)?;
+        if let Some(oldest) = rows.get::<EndedSessionSlotRow>(&state.next_slot)? {
+            rows.remove::<EndedSessionRow>(&oldest.session)?;
+        }
+        rows.put(&state.next_slot, EndedSessionSlotRow { session })?;
+        rows.put(&(), QuarantineRow { next_slot: (state.next_slot + 1) % ENDED_SESSIONS_MAX, ..state })?;
+    }
+    rows.put(&session, row)
+}
+
+fn state<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<QuarantineRow, Stop> {
+    Ok(rows.get::<QuarantineRow>(&())?.map_or_else(QuarantineRow::default, |row| *row))
+}

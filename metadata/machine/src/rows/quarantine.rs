@@ -1,0 +1,145 @@
+//! The quarantine: which chunks that no stripe references must be kept until an operator purges them.
+//!
+//! After a rollback of the metadata, everything written since the rollback point looks orphaned. Such chunks are recognized
+//! by their write ids, because the metadata remembers the sessions that ended:
+//!
+//! ```text
+//! counters of an ended session    0 ........ settled_below ........ unseen_from ........
+//!                                   orphans    orphans, unless a      written after a renewal that
+//!                                              rollback is suspected  the metadata does not have
+//! any counter of a session that is neither alive nor ended: written after a registration that the metadata does not have
+//! ```
+
+use cairn_core::{LogIndex, SessionId, WriteId};
+use minicbor::{Decode, Encode};
+
+use crate::row::{Row, Table, cbor_row};
+use crate::rows::session::SessionRow;
+use crate::source::{RowError, RowSource};
+
+/// How many ended sessions are remembered: some 15 MB of rows. A process start has two sessions. The orphans of a forgotten
+/// session are quarantined.
+pub const ENDED_SESSIONS_MAX: u32 = 1 << 18;
+
+/// The low bits of a write counter, which count the writes between two renewals.
+const COUNTER_SEQUENCE_BITS: u32 = 24;
+
+/// The first write counter that a session may use only once it has been renewed at `index` or later. The high bits of a
+/// counter thus prove how much of the log its writer had seen. `None` if the session is too old for the bits.
+pub fn first_counter_after_renewal(registered: LogIndex, index: LogIndex) -> Option<u64> {
+    let distance = index.0.saturating_sub(registered.0);
+    (distance < 1 << (63 - COUNTER_SEQUENCE_BITS)).then(|| distance << COUNTER_SEQUENCE_BITS)
+}
+
+/// Why a chunk is quarantined.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum QuarantineReason {
+    /// Its session may have been alive at a rollback point, and may have committed it afterwards.
+    NearRollback,
+    /// It was written after a renewal of its session that the metadata does not have.
+    LostRenewal,
+    /// The metadata has no record of its session.
+    UnknownSession,
+}
+
+/// A session that has ended, or an unknown session whose chunks an operator has purged.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct EndedSessionRow {
+    /// The index at which it was registered.
+    #[n(0)]
+    pub registered: LogIndex,
+    /// Unreferenced chunks below this counter are orphans in any case: the session said so, or an operator did.
+    #[n(1)]
+    pub settled_below: u64,
+    /// It cannot have reached this counter without a renewal that the metadata does not have.
+    #[n(2)]
+    pub unseen_from: u64,
+}
+
+impl Row for EndedSessionRow {
+    const TABLE: Table = Table::EndedSession;
+    type Key = SessionId;
+
+    fn write_key(key: &SessionId, out: &mut Vec<u8>) {
+        out.extend_from_slice(&key.to_bytes());
+    }
+
+    fn read_key(bytes: &[u8]) -> Option<SessionId> {
+        Some(SessionId::from_bytes(bytes.try_into().ok()?))
+    }
+
+    cbor_row!();
+}
+
+/// One of the [`ENDED_SESSIONS_MAX`] slots of a ring. A session is forgotten when its slot is used again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct EndedSessionSlotRow {
+    /// The session in this slot.
+    #[n(0)]
+    pub session: SessionId,
+}
+
+impl Row for EndedSessionSlotRow {
+    const TABLE: Table = Table::EndedSessionSlot;
+    type Key = u32;
+
+    fn write_key(key: &u32, out: &mut Vec<u8>) {
+        out.extend_from_slice(&key.to_be_bytes());
+    }
+
+    fn read_key(bytes: &[u8]) -> Option<u32> {
+        Some(u32::from_be_bytes(bytes.try_into().ok()?))
+    }
+
+    cbor_row!();
+}
+
+/// The state of the quarantine. An absent row means the default.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct QuarantineRow {
+    /// The slot of the next session that ends.
+    #[n(0)]
+    pub next_slot: u32,
+    /// Sessions registered before this index may have been alive at a rollback point.
+    #[n(1)]
+    pub rollback_before: LogIndex,
+}
+
+impl Row for QuarantineRow {
+    const TABLE: Table = Table::Quarantine;
+    type Key = ();
+
+    fn write_key((): &(), _out: &mut Vec<u8>) {}
+
+    fn read_key(bytes: &[u8]) -> Option<()> {
+        bytes.is_empty().then_some(())
+    }
+
+    cbor_row!();
+}
+
+impl QuarantineRow {
+    /// Why an unreferenced chunk with this write counter is quarantined, given what is known of its session, which is not
+    /// alive. `None` for an ordinary orphan.
+    pub(crate) fn reason(&self, session: Option<&EndedSessionRow>, counter: u64) -> Option<QuarantineReason> {
+        match session {
+            None => Some(QuarantineReason::UnknownSession),
+            Some(ended) if counter < ended.settled_below => None,
+            Some(ended) if counter >= ended.unseen_from => Some(QuarantineReason::LostRenewal),
+            Some(ended) => (ended.registered < self.rollback_before).then_some(QuarantineReason::NearRollback),
+        }
+    }
+}
+
+/// Why an unreferenced chunk of this write is quarantined; `None` if it is not. A session that was registered after `rows`
+/// were read looks unknown, so the result is reliable only for a chunk that was seen before that.
+pub fn quarantine_reason(
+    rows: &(impl RowSource + ?Sized),
+    write: WriteId,
+) -> Result<Option<QuarantineReason>, RowError> {
+    if SessionRow::get(rows, &write.session)?.is_some() {
+        return Ok(None);
+    }
+    let state = QuarantineRow::get(rows, &())?.unwrap_or_default();
+    Ok(state.reason(EndedSessionRow::get(rows, &write.session)?.as_ref(), write.counter))
+}
