@@ -344,6 +344,7 @@ impl AdminApi for Admin {
             (&Method::POST, "quarantine/purge") => repair::quarantine::purge(&self.client, query).await,
             (&Method::GET, "log") => self.log(query).await,
             (&Method::GET, "buckets") => self.buckets(query).await,
+            (&Method::GET | &Method::POST, "buckets/limit") => bucket::limit::handle(&self.client, method, query).await,
             (&Method::POST, "buckets/quota") => match bucket::quota::change(&self.client, query).await {
                 Ok(bucket) => json(StatusCode::OK, &bucket),
                 Err(error) => json(

@@ -3,14 +3,17 @@
 //! ```text
 //! GET  /.cairn/v1/buckets?after=NAME    -> a page of buckets behind a name, in order of their names, at one index
 //! POST /.cairn/v1/buckets/quota?bucket= -> how much one may hold at most: see `bucket/quota.rs`
+//! POST /.cairn/v1/buckets/limit?max=    -> how many buckets a user may own: see `bucket/limit.rs`
 //! ```
 
 pub mod command;
+pub mod limit;
 pub mod quota;
 
 use cairn_core::{BucketId, BucketName};
 use cairn_machine::row::Row;
 use cairn_machine::rows::bucket::{BucketLedgerRow, BucketRow, Versioning};
+use cairn_machine::rows::upload::BucketUploadsRow;
 use cairn_machine::{RowError, RowSource};
 use cairn_metadata::query;
 use serde::{Deserialize, Serialize};
@@ -42,10 +45,14 @@ pub struct Bucket {
     pub versions: u64,
     /// The sizes of all versions.
     pub bytes: u64,
+    /// Multipart uploads in progress.
+    pub uploads: u64,
+    /// Their parts.
+    pub upload_parts: u64,
     /// How many bytes it may hold, parts of uploads under way among them; none for as many as there is room for.
     #[serde(default)]
     pub quota_bytes: Option<u64>,
-    /// How many objects it may hold.
+    /// How many versions, delete markers, uploads and parts it may hold.
     #[serde(default)]
     pub quota_objects: Option<u64>,
 }
@@ -70,6 +77,7 @@ pub fn page(rows: &impl RowSource, after: Option<&BucketName>) -> Result<Page, R
 /// One bucket with what it holds.
 fn one(rows: &impl RowSource, name: &BucketName, id: BucketId, row: BucketRow) -> Result<Bucket, RowError> {
     let BucketLedgerRow { objects, versions, bytes } = BucketLedgerRow::get(rows, &id)?.unwrap_or_default();
+    let uploads = BucketUploadsRow::get(rows, &id)?.unwrap_or_default();
     let quota = row.quota.unwrap_or_default();
     Ok(Bucket {
         name: name.as_str().to_owned(),
@@ -86,6 +94,8 @@ fn one(rows: &impl RowSource, name: &BucketName, id: BucketId, row: BucketRow) -
         objects,
         versions,
         bytes,
+        uploads: uploads.uploads,
+        upload_parts: uploads.parts,
         quota_bytes: quota.bytes,
         quota_objects: quota.objects,
     })

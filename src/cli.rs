@@ -271,6 +271,13 @@ pub enum BucketCommand {
         after_help = "Examples:\n  cairn bucket quota photos --bytes 500GiB --objects 1000000\n  cairn bucket quota photos          # what it is\n  cairn bucket quota photos --none"
     )]
     Quota(QuotaArgs),
+    /// Show or set how many buckets a user may own.
+    ///
+    /// The default is 10000. A bucket beyond the limit is refused with TooManyBuckets (400); existing buckets stay. Root keys have no limit.
+    #[command(
+        after_help = "Examples:\n  cairn bucket limit\n  cairn bucket limit --max 100\n  cairn bucket limit --user ACCESS_KEY --max 0"
+    )]
+    Limit(quota::BucketLimitArgs),
 }
 
 /// What can be asked of drives.

@@ -179,6 +179,10 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             print(&args.server, &found, bucket::command::show(std::slice::from_ref(&found)))?;
             Ok(ExitCode::SUCCESS)
         }
+        Command::Bucket(BucketCommand::Limit(args)) => {
+            asking()?.block_on(bucket::limit::run(&args))?;
+            Ok(ExitCode::SUCCESS)
+        }
         Command::Log(LogCommand::Tail(args)) => {
             asking()?.block_on(log::tail::run(&args))?;
             Ok(ExitCode::SUCCESS)

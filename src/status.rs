@@ -15,12 +15,13 @@ use std::sync::Arc;
 
 use cairn_core::{ChunkStore as _, DriveId, Drives, Elapsed, WallTime};
 use cairn_machine::row::{Row, Table, table_end};
-use cairn_machine::rows::bucket::{BucketLedgerRow, BucketRow};
+use cairn_machine::rows::bucket::{BucketLedgerRow, BucketRow, Usage};
 use cairn_machine::rows::cluster::ClusterRow;
 use cairn_machine::rows::here::HereLedgerRow;
 use cairn_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_machine::rows::repair::RepairWishesRow;
 use cairn_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
+use cairn_machine::rows::upload::BucketUploadsRow;
 use cairn_machine::{RowError, RowSource};
 use cairn_repair::Meter;
 use cairn_repair::jobs::{Job, JobKind, PAUSED};
@@ -516,11 +517,13 @@ fn stored(rows: &impl RowSource) -> Result<Stored, RowError> {
         }
     })?;
     for (id, ledger) in ledgers {
-        let Some(quota) = BucketRow::get(rows, &id?)?.and_then(|row| row.quota) else { continue };
+        let id = id?;
+        let Some(quota) = BucketRow::get(rows, &id)?.and_then(|row| row.quota) else { continue };
+        let usage = Usage::of(&ledger, &BucketUploadsRow::get(rows, &id)?.unwrap_or_default());
         let nearly = |held: u64, most: Option<u64>| most.is_some_and(|most| held >= most - most / 10);
         total.quotas += 1;
         total.quotas_nearly_full +=
-            u64::from(nearly(ledger.bytes, quota.bytes) || nearly(ledger.objects, quota.objects));
+            u64::from(nearly(usage.bytes, quota.bytes) || nearly(usage.objects, quota.object_limit()));
     }
     let here = HereLedgerRow::get(rows, &())?;
     total.bytes_in_metadata = here.map_or(0, |ledger| ledger.bytes);

@@ -28,6 +28,7 @@ pub mod policy;
 pub mod situation;
 
 use cairn_core::ClusterId;
+pub use cairn_machine::rows::owner::cluster_owner;
 
 /// How a user's id is made of its key. Never changed: ids stand in rows.
 const USER_ID_CONTEXT: &str = "cairn 2026-11-21 id of a user";
@@ -69,11 +70,6 @@ impl Identity {
     pub fn is_root(&self) -> bool {
         matches!(self, Self::User { root: true, .. })
     }
-}
-
-/// The id of the owner of the cluster, in the form that S3 gives to owners: 64 hexadecimal digits.
-pub fn cluster_owner(cluster: ClusterId) -> String {
-    format!("{:0>64}", cluster.to_string())
 }
 
 /// The id of the user who holds a key that is not root.

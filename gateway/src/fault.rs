@@ -116,6 +116,9 @@ impl Fault {
             )),
             refused @ Refusal::QuotaExceeded { .. } => Self::Request(quota_exceeded(&refused)),
             Refusal::InsufficientCapacity => Self::Full,
+            refused @ Refusal::TooManyBuckets { .. } => {
+                Self::Request(S3Error::with_message(S3ErrorCode::TooManyBuckets, refused.to_string()))
+            }
             Refusal::NoSuchUpload => Self::Request(s3_error!(NoSuchUpload)),
             Refusal::BucketNotEmpty => Self::Request(s3_error!(BucketNotEmpty)),
             Refusal::BucketExists { .. } => Self::Request(s3_error!(BucketAlreadyOwnedByYou)),
@@ -306,6 +309,7 @@ mod tests {
             (Fault::of_refusal(Refusal::BucketNotEmpty), "BucketNotEmpty", 409),
             (Fault::of_refusal(Refusal::Locked), "AccessDenied", 403),
             (Fault::of_refusal(quota), "QuotaExceeded", 403),
+            (Fault::of_refusal(Refusal::TooManyBuckets { limit: 1 }), "TooManyBuckets", 400),
             (Fault::of_refusal(Refusal::NoLock), "InvalidRequest", 400),
             (Fault::of_refusal(Refusal::VersioningRequired), "InvalidBucketState", 409),
             (Fault::of_refusal(Refusal::LeaseHeld), "InternalError", 500),

@@ -1,6 +1,8 @@
 //! A quota is met to the byte, whoever writes through whichever node.
 
 use bytes::Bytes;
+use cairn::credentials::Credentials;
+use cairn_harness::server::Launch;
 use cairn_harness::{Cluster, S3};
 use futures::future::join_all;
 
@@ -44,4 +46,28 @@ async fn of_many_writers_on_all_nodes_as_many_succeed_as_the_quota_has_room_for(
     assert_eq!(code, 0);
     through[0].put(BUCKET, "more", body).await.ok();
     assert!(cluster.stop().success());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bucket_limit_is_set_by_the_administrator_and_exempts_root() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Launch::dev(CAIRN, &home.path().join("data")).start();
+    let made = server.s3().request("POST", "/.cairn/v1/users", "", &[], Bytes::new()).await.ok();
+    let made: serde_json::Value = serde_json::from_slice(&made).unwrap();
+    let field = |name: &str| made[name].as_str().unwrap().to_owned();
+    let key = field("access_key");
+    let user = S3::new(server.endpoint(), Credentials { access_key: key.clone(), secret_key: field("secret_key") });
+    let limit = |args: &[&str]| server.ask(&[&["bucket", "limit"], args].concat());
+    assert!(limit(&[]).0.contains("10000 buckets (the default)"));
+    assert_eq!(limit(&["--max", "1"]).1, 0);
+    user.make_bucket("first").await.ok();
+    let refused = user.make_bucket("second").await;
+    assert!(refused.status() == Some(400) && format!("{refused:?}").contains("TooManyBuckets"), "{refused:?}");
+    for name in ["root-one", "root-two"] {
+        server.s3().make_bucket(name).await.ok();
+    }
+    assert_eq!(limit(&["--user", &key, "--max", "2"]), (format!("{key} may own 2 buckets and owns 1\n"), 0));
+    user.make_bucket("second").await.ok();
+    assert_eq!(limit(&["--user", "nobody", "--max", "2"]).1, 1);
+    server.stop();
 }

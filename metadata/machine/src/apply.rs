@@ -165,6 +165,7 @@ fn dispatch<S: RowSource + ?Sized>(
         Operation::ReportFull(node, full) => capacity::report(rows, *node, *full),
         Operation::LetVote(node, may) => member::let_vote(rows, context, *node, *may),
         Operation::SetQuota(id, quota) => quota::set(rows, *id, *quota),
+        Operation::SetBucketLimit(owner, limit) => quota::set_bucket_limit(rows, owner, *limit),
         Operation::CreateBucket { name, owner, lock, acl } => {
             bucket::create(rows, context, name, owner, *lock, acl.as_ref())
         }

@@ -28,6 +28,7 @@ use crate::rows::garbage::GarbageRow;
 use crate::rows::here::HereLedgerRow;
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, ManifestState};
 use crate::rows::object::{Content, ObjectRow, OlderVersionRow};
+use crate::rows::owner::OwnerRow;
 use crate::rows::stripe::{StripeLiveRow, StripeRow};
 use crate::rows::topology::{DriveLedgerRow, DriveRow};
 use crate::rows::upload::{BucketUploadsRow, PartRow, UploadId, UploadLedgerRow, UploadRow};
@@ -163,6 +164,7 @@ struct Ledger {
     drives: BTreeMap<DriveId, DriveLedgerRow>,
     uploads: BTreeMap<UploadId, UploadLedgerRow>,
     bucket_uploads: BTreeMap<BucketId, BucketUploadsRow>,
+    buckets_of_owners: BTreeMap<String, u64>,
     here: HereLedgerRow,
 }
 
@@ -304,7 +306,14 @@ impl Audit {
         } else if is(Table::Bucket) {
             let id = BucketRow::parse_key(key)?;
             self.counted.buckets.entry(id).or_default();
-            self.bucket_names.insert(id, BucketRow::decode(key, value)?.name);
+            let row = BucketRow::decode(key, value)?;
+            *self.counted.buckets_of_owners.entry(row.owner).or_default() += 1;
+            self.bucket_names.insert(id, row.name);
+        } else if is(Table::Owner) {
+            let buckets = OwnerRow::decode(key, value)?.buckets;
+            if buckets > 0 {
+                self.kept.buckets_of_owners.insert(OwnerRow::parse_key(key)?, buckets);
+            }
         } else if is(Table::Upload) {
             let (bucket, _, upload) = UploadRow::parse_key(key)?;
             self.counted.uploads.insert(upload, UploadLedgerRow::default());
@@ -443,8 +452,10 @@ impl Audit {
             }
         }
         for (upload, bucket) in &self.buckets_of_uploads {
-            let bytes = self.counted.uploads.get(upload).map_or(0, |ledger| ledger.bytes);
-            self.counted.bucket_uploads.entry(*bucket).or_default().bytes += bytes;
+            let of_upload = self.counted.uploads.get(upload).copied().unwrap_or_default();
+            let of_bucket = self.counted.bucket_uploads.entry(*bucket).or_default();
+            of_bucket.bytes += of_upload.bytes;
+            of_bucket.parts += u64::from(of_upload.parts);
         }
         let names = &self.bucket_names;
         let name = |id: &BucketId| names.get(id).map_or_else(|| id.to_string(), BucketName::to_string);
@@ -453,6 +464,8 @@ impl Audit {
         found.extend(differences(&self.counted.uploads, &self.kept.uploads, |id| format!("upload {}", id.0)));
         let (counted, kept) = (&self.counted.bucket_uploads, &self.kept.bucket_uploads);
         found.extend(differences(counted, kept, |id| format!("uploads to bucket {}", name(id))));
+        let (counted, kept) = (&self.counted.buckets_of_owners, &self.kept.buckets_of_owners);
+        found.extend(differences(counted, kept, |owner| format!("buckets of owner {owner}")));
         if self.counted.here != self.kept.here {
             let (kept, counted) = (format!("{:?}", self.kept.here), format!("{:?}", self.counted.here));
             found.push(("what stands in the metadata".into(), kept, counted));

@@ -664,4 +664,7 @@ pub enum Operation {
     /// An operator gives up the quarantined chunks of a session, up to and including this write.
     #[n(91)]
     PurgeQuarantine(#[n(0)] WriteId),
+    /// Sets or removes the bucket limit of an owner; with the empty id, of every owner that has none.
+    #[n(92)]
+    SetBucketLimit(#[n(0)] String, #[n(1)] Option<u64>),
 }

@@ -239,6 +239,14 @@ pub enum Refusal {
     #[n(90)]
     #[error("the chunk is quarantined")]
     Quarantined,
+    /// The owner has as many buckets as it may have.
+    #[n(91)]
+    #[error("the limit of {limit} buckets for this user is reached")]
+    TooManyBuckets {
+        /// How many it may have.
+        #[n(0)]
+        limit: u64,
+    },
 }
 
 /// What a quota counts.
@@ -248,7 +256,7 @@ pub enum QuotaUnit {
     /// Sizes.
     #[n(0)]
     Bytes,
-    /// Keys.
+    /// Versions, delete markers, uploads in progress and their parts.
     #[n(1)]
     Objects,
 }
@@ -257,7 +265,7 @@ impl core::fmt::Display for QuotaUnit {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.write_str(match self {
             Self::Bytes => "bytes",
-            Self::Objects => "objects",
+            Self::Objects => "objects (counting versions, delete markers, uploads and parts)",
         })
     }
 }

@@ -92,6 +92,8 @@ pub enum Table {
     EndedSessionSlot = 0x5C,
     /// The state of the quarantine: one row.
     Quarantine = 0x5D,
+    /// How many buckets each user owns and may own.
+    Owner = 0x5E,
 }
 
 /// One type of row.

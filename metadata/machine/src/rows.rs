@@ -14,6 +14,7 @@ pub mod lifecycle;
 pub mod lock;
 pub mod manifest;
 pub mod object;
+pub mod owner;
 pub mod profile;
 pub mod quarantine;
 pub mod repair;

@@ -313,7 +313,7 @@ fn every_row(on: &mut impl Examples) {
     on.row("part_long", &(upload(), 1), part_row(None, Content::Manifest(ManifestId(write(4)))));
     let replaced = ReplacingPart { number: 7, version: version() };
     on.row("upload_ledger", &upload(), UploadLedgerRow { parts: 10_000, bytes: 5 << 40, replaced: Some(replaced) });
-    on.row("bucket_uploads", &BucketId(9 << 16), BucketUploadsRow { uploads: 3, bytes: 5 << 40 });
+    on.row("bucket_uploads", &BucketId(9 << 16), BucketUploadsRow { uploads: 3, bytes: 5 << 40, parts: 700 });
     on.row("upload_retirement", &upload(), UploadRetirementRow { next_part: 64 });
     let tags = BucketConfig::Tags(vec![("k".into(), "v".into())]);
     on.row("bucket_config_tags", &(BucketId(9 << 16), ConfigKind::Tags), BucketConfigRow { config: tags });
@@ -359,6 +359,7 @@ fn every_row(on: &mut impl Examples) {
     let (lock, acl) = (locked().lock, Some(acl()));
     on.row("upload_locked", &(BucketId(9 << 16), key(), upload()), UploadRow { lock, acl, ..upload_row() });
     repair::rows(on);
+    life::rows(on);
     profiles::rows(on);
     encryption::rows(on);
 }

@@ -8,9 +8,9 @@
 
 use cairn_core::{BucketId, BucketName};
 
-use crate::apply::config;
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
+use crate::apply::{config, quota};
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::access_key::ACCESS_KEY_ID_BYTES_MAX;
 use crate::rows::acl::Acl;
@@ -37,6 +37,7 @@ pub(crate) fn create<S: RowSource + ?Sized>(
         return Err(Refusal::BucketExists { owner }.into());
     }
     judge_lock(lock)?;
+    quota::add_bucket(rows, owner)?;
     let id = context.bucket();
     let versioning = if lock.is_some() { Versioning::Enabled } else { Versioning::default() };
     let row = BucketRow {
@@ -73,6 +74,7 @@ pub(crate) fn delete<S: RowSource + ?Sized>(
     if rows.get::<BucketUploadsRow>(&id)?.is_some() {
         return Err(Refusal::BucketNotEmpty.into());
     }
+    quota::remove_bucket(rows, &row.owner)?;
     config::remove_all(rows, context, id)?;
     rows.remove::<BucketNameRow>(&row.name)?;
     rows.remove::<BucketRow>(&id)?;

@@ -116,6 +116,11 @@ pub(crate) fn delete<S: RowSource + ?Sized>(
             super::capacity::admit_marker(rows)?;
             let null = object.versioning == Versioning::Suspended;
             let version = object.add(rows, context, VersionKind::DeleteMarker, null)?;
+            // Deleting an object must work in a full bucket. Such a marker needs an object below it, which the quota
+            // admitted, so these markers at most double the count.
+            if object.ledger.objects == object.before.objects {
+                quota::judge_version(rows, bucket, object.quota, (&object.before, &object.ledger), None)?;
+            }
             (Some(version), null, true)
         }
         (choice, _) => {

@@ -2,17 +2,23 @@
 //! many gateways write at once.
 //!
 //! ```text
-//! held = sizes of all versions + parts of uploads under way        objects = keys whose newest version is an object
+//! bytes   = sizes of all versions + sizes of the parts of uploads in progress
+//! objects = versions + delete markers + uploads in progress + their parts
 //! refused: more than the quota afterwards, and more than before
 //! ```
 //! So a bucket that holds too much already, because its quota was lowered, takes what makes it smaller: deletes, and shorter objects in the
-//! place of longer ones. A completed upload moves its parts from one sum to the other, and is not refused for bytes that were let in.
+//! place of longer ones. A completed upload moves its parts from one sum to the other, and is never refused.
+//!
+//! The number of buckets that a user owns is limited in the same way.
 
 use cairn_core::BucketId;
 
-use crate::apply::transaction::{Stop, Transaction};
+use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::outcome::{Outcome, QuotaUnit, Refusal};
-use crate::rows::bucket::{BucketLedgerRow, BucketRow, Quota};
+use crate::rows::access_key::ACCESS_KEY_ID_BYTES_MAX;
+use crate::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Usage};
+use crate::rows::cluster::ClusterRow;
+use crate::rows::owner::{EVERY_OWNER, OwnerRow, cluster_owner};
 use crate::rows::upload::{BucketUploadsRow, UploadId, UploadLedgerRow};
 use crate::source::RowSource;
 
@@ -27,14 +33,16 @@ pub(crate) fn set<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-fn judge(most: Option<u64>, before: u64, after: u64, unit: QuotaUnit) -> Result<(), Stop> {
-    match most {
-        Some(most) if after > most && after > before => Err(Refusal::QuotaExceeded { most, unit }.into()),
+fn judge(quota: Quota, before: Usage, after: Usage) -> Result<(), Stop> {
+    let within = |most: Option<u64>, before: u64, after: u64, unit: QuotaUnit| match most {
+        Some(most) if after > most && after > before => Err(Stop::from(Refusal::QuotaExceeded { most, unit })),
         _ => Ok(()),
-    }
+    };
+    within(quota.object_limit(), before.objects, after.objects, QuotaUnit::Objects)?;
+    within(quota.bytes, before.bytes, after.bytes, QuotaUnit::Bytes)
 }
 
-/// Judges a version that was counted, perhaps one that an upload becomes.
+/// Judges a version or delete marker that was counted, perhaps one that an upload becomes.
 pub(crate) fn judge_version<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     bucket: BucketId,
@@ -43,26 +51,62 @@ pub(crate) fn judge_version<S: RowSource + ?Sized>(
     of: Option<UploadId>,
 ) -> Result<(), Stop> {
     let Some(quota) = quota else { return Ok(()) };
-    judge(quota.objects, before.objects, after.objects, QuotaUnit::Objects)?;
-    if quota.bytes.is_none() {
-        return Ok(());
-    }
-    let uploads = rows.get::<BucketUploadsRow>(&bucket)?.map_or(0, |row| row.bytes);
-    let own = match of {
-        Some(upload) => rows.must::<UploadLedgerRow>(&upload)?.bytes,
-        None => 0,
+    let uploads = rows.get::<BucketUploadsRow>(&bucket)?.map_or_else(BucketUploadsRow::default, |row| *row);
+    let remaining = match of {
+        Some(upload) => uploads.without(&*rows.must::<UploadLedgerRow>(&upload)?),
+        None => uploads,
     };
-    judge(quota.bytes, before.bytes + uploads, after.bytes + (uploads - own), QuotaUnit::Bytes)
+    judge(quota, Usage::of(before, &uploads), Usage::of(after, &remaining))
 }
 
-/// Judges a part that was counted.
-pub(crate) fn judge_part<S: RowSource + ?Sized>(
+/// Judges an upload or a part that was counted.
+pub(crate) fn judge_uploads<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     bucket: BucketId,
-    before: u64,
-    after: u64,
+    before: &BucketUploadsRow,
+    after: &BucketUploadsRow,
 ) -> Result<(), Stop> {
-    let Some(most) = rows.must::<BucketRow>(&bucket)?.quota.and_then(|quota| quota.bytes) else { return Ok(()) };
-    let held = rows.must::<BucketLedgerRow>(&bucket)?.bytes;
-    judge(Some(most), held + before, held + after, QuotaUnit::Bytes)
+    let Some(quota) = rows.must::<BucketRow>(&bucket)?.quota else { return Ok(()) };
+    let ledger = rows.must::<BucketLedgerRow>(&bucket)?;
+    judge(quota, Usage::of(&ledger, before), Usage::of(&ledger, after))
+}
+
+/// Sets or removes the bucket limit of one owner, or of [`EVERY_OWNER`]. Existing buckets stay.
+pub(crate) fn set_bucket_limit<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    owner: &str,
+    bucket_limit: Option<u64>,
+) -> Result<Outcome, Stop> {
+    if owner.len() > ACCESS_KEY_ID_BYTES_MAX {
+        return Err(malformed("the owner's id is too long"));
+    }
+    let row = owner_row(rows, owner)?;
+    put_owner_row(rows, owner, OwnerRow { bucket_limit, ..row })?;
+    Ok(Outcome::Done)
+}
+
+/// Counts a new bucket of an owner, or refuses it.
+pub(crate) fn add_bucket<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, owner: &str) -> Result<(), Stop> {
+    let row = owner_row(rows, owner)?;
+    let limit = row.effective_limit(&owner_row(rows, EVERY_OWNER)?);
+    if row.buckets >= limit && owner != cluster_owner(rows.must::<ClusterRow>(&())?.id) {
+        return Err(Refusal::TooManyBuckets { limit }.into());
+    }
+    put_owner_row(rows, owner, OwnerRow { buckets: row.buckets + 1, ..row })
+}
+
+/// Counts a deleted bucket of an owner.
+pub(crate) fn remove_bucket<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, owner: &str) -> Result<(), Stop> {
+    let row = owner_row(rows, owner)?;
+    let buckets = row.buckets.checked_sub(1).expect("invariant 11: an owner counts every bucket");
+    put_owner_row(rows, owner, OwnerRow { buckets, ..row })
+}
+
+fn owner_row<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, owner: &str) -> Result<OwnerRow, Stop> {
+    Ok(rows.get::<OwnerRow>(&owner.to_owned())?.map_or_else(OwnerRow::default, |row| *row))
+}
+
+fn put_owner_row<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, owner: &str, row: OwnerRow) -> Result<(), Stop> {
+    let owner = owner.to_owned();
+    if row == OwnerRow::default() { rows.remove::<OwnerRow>(&owner) } else { rows.put(&owner, row) }
 }

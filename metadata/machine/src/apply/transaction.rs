@@ -29,6 +29,7 @@ use crate::rows::garbage::GarbageRow;
 use crate::rows::here::{HereLedgerRow, HereRow};
 use crate::rows::manifest::{ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
 use crate::rows::object::{ObjectRow, OlderVersionRow};
+use crate::rows::owner::OwnerRow;
 use crate::rows::profile::ProfileRow;
 use crate::rows::quarantine::{EndedSessionRow, EndedSessionSlotRow, QuarantineRow};
 use crate::rows::repair::RepairWishesRow;
@@ -154,6 +155,7 @@ tables! {
     ended_sessions: EndedSessionRow,
     ended_session_slots: EndedSessionSlotRow,
     quarantine: QuarantineRow,
+    owners: OwnerRow,
 }
 
 /// The rows as the operations of one entry see them.

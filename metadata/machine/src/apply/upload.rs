@@ -61,7 +61,9 @@ pub(crate) fn create<S: RowSource + ?Sized>(
     rows.put(&(bucket, key.clone(), upload), row)?;
     rows.put(&upload, UploadLedgerRow::default())?;
     let ledger = rows.get::<BucketUploadsRow>(&bucket)?.map_or_else(BucketUploadsRow::default, |ledger| *ledger);
-    rows.put(&bucket, BucketUploadsRow { uploads: ledger.uploads + 1, ..ledger })?;
+    let counted = BucketUploadsRow { uploads: ledger.uploads + 1, ..ledger };
+    quota::judge_uploads(rows, bucket, &ledger, &counted)?;
+    rows.put(&bucket, counted)?;
     Ok(Outcome::UploadCreated(upload))
 }
 
@@ -98,19 +100,21 @@ pub(crate) fn put_part<S: RowSource + ?Sized>(
     }
     let mut ledger = *rows.must::<UploadLedgerRow>(&upload)?;
     let mut of_bucket = *rows.must::<BucketUploadsRow>(&bucket)?;
-    let before = of_bucket.bytes;
+    let before = of_bucket;
     let less = "invariant 11: an upload counts every part";
     if let Some(replaced) = rows.get::<PartRow>(&(upload, number))? {
         content::release(rows, context, &replaced.content)?;
         ledger.parts = ledger.parts.checked_sub(1).expect(less);
         ledger.replaced = Some(ReplacingPart { number, version: context.version() });
         ledger.bytes = ledger.bytes.checked_sub(replaced.size).expect(less);
+        of_bucket.parts = of_bucket.parts.checked_sub(1).expect(less);
         of_bucket.bytes = of_bucket.bytes.checked_sub(replaced.size).expect(less);
     }
     ledger.parts += 1;
     ledger.bytes += size;
     of_bucket.bytes += size;
-    quota::judge_part(rows, bucket, before, of_bucket.bytes)?;
+    of_bucket.parts += 1;
+    quota::judge_uploads(rows, bucket, &before, &of_bucket)?;
     let (version, modified) = (context.version(), context.time);
     rows.put(&(upload, number), PartRow { version, modified, size, md5, checksum: checksum.cloned(), content })?;
     rows.put(&upload, ledger)?;
@@ -275,17 +279,14 @@ fn end<S: RowSource + ?Sized>(
     upload: UploadId,
 ) -> Result<(), Stop> {
     let ledger = *rows.must::<UploadLedgerRow>(&upload)?;
-    let of_bucket = *rows.must::<BucketUploadsRow>(&bucket)?;
-    let less = "invariant 11: a bucket counts every upload";
-    let uploads = of_bucket.uploads.checked_sub(1).expect(less);
-    let bytes = of_bucket.bytes.checked_sub(ledger.bytes).expect(less);
+    let of_bucket = rows.must::<BucketUploadsRow>(&bucket)?.without(&ledger);
     rows.remove::<UploadRow>(&(bucket, key.clone(), upload))?;
     rows.remove::<UploadLedgerRow>(&upload)?;
-    if uploads == 0 {
-        assert_eq!(bytes, 0, "{less}");
+    if of_bucket.uploads == 0 {
+        assert_eq!(of_bucket, BucketUploadsRow::default(), "invariant 11: a bucket counts every upload");
         rows.remove::<BucketUploadsRow>(&bucket)?;
     } else {
-        rows.put(&bucket, BucketUploadsRow { uploads, bytes })?;
+        rows.put(&bucket, of_bucket)?;
     }
     if ledger.parts > 0 { rows.put(&upload, UploadRetirementRow { next_part: 1 }) } else { Ok(()) }
 }

@@ -68,7 +68,14 @@ fn each_count_that_is_wrong_is_found_and_named() {
                 put(rows, &key("a"), object(7, 10, Content::Ranges(ranges)));
             }),
         ),
-        ("uploads to bucket bucket", Box::new(|rows| put(rows, &BUCKET, BucketUploadsRow { uploads: 1, bytes: 0 }))),
+        (
+            "buckets of owner me",
+            Box::new(|rows| put(rows, &"me".to_owned(), OwnerRow { buckets: 2, bucket_limit: None })),
+        ),
+        (
+            "uploads to bucket bucket",
+            Box::new(|rows| put(rows, &BUCKET, BucketUploadsRow { uploads: 1, bytes: 0, parts: 0 })),
+        ),
     ];
     for (of, break_it) in breaks {
         let mut rows = whole();

@@ -25,6 +25,16 @@ pub(super) fn bucket_ledgers_balance(rows: &Loaded, found: &mut Vec<String>) {
     compare(&counted, &rows.bucket_ledgers, found);
 }
 
+/// Each owner counts its buckets.
+pub(super) fn owner_ledgers_balance(rows: &Loaded, found: &mut Vec<String>) {
+    let mut counted: BTreeMap<&String, u64> = BTreeMap::new();
+    for bucket in rows.buckets.values() {
+        *counted.entry(&bucket.owner).or_default() += 1;
+    }
+    let kept = rows.owners.iter().map(|(owner, row)| (owner, row.buckets)).filter(|(_, buckets)| *buckets > 0);
+    compare(&counted, &kept.collect(), found);
+}
+
 /// Each drive's ledger counts the chunks that stripes have on it, and its garbage.
 pub(super) fn drive_ledgers_balance(rows: &Loaded, found: &mut Vec<String>) {
     let mut counted: BTreeMap<DriveId, DriveLedgerRow> =

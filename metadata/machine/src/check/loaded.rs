@@ -14,6 +14,7 @@ use crate::rows::garbage::{GarbageKey, GarbageRow};
 use crate::rows::here::{HereLedgerRow, HereRow};
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
 use crate::rows::object::{Content, ObjectRow, OlderVersionRow};
+use crate::rows::owner::OwnerRow;
 use crate::rows::quarantine::{EndedSessionRow, EndedSessionSlotRow};
 use crate::rows::session::{LeaseRow, SessionRow, SlotRow};
 use crate::rows::spent::SpentWriteRow;
@@ -28,6 +29,7 @@ pub struct Loaded {
     pub(super) names: BTreeMap<BucketName, BucketNameRow>,
     pub(super) buckets: BTreeMap<BucketId, BucketRow>,
     pub(super) bucket_ledgers: BTreeMap<BucketId, BucketLedgerRow>,
+    pub(super) owners: BTreeMap<String, OwnerRow>,
     pub(super) newest: BTreeMap<(BucketId, ObjectKey), ObjectRow>,
     pub(super) older: BTreeMap<(BucketId, ObjectKey, VersionId), OlderVersionRow>,
     pub(super) manifests: BTreeMap<ManifestId, ManifestRow>,
@@ -78,6 +80,7 @@ impl Loaded {
             names: table(rows)?,
             buckets: table(rows)?,
             bucket_ledgers: table(rows)?,
+            owners: table(rows)?,
             newest: table(rows)?,
             older: table(rows)?,
             manifests: table(rows)?,

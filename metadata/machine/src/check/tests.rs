@@ -19,6 +19,7 @@ use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestRow, ManifestSt
 use crate::rows::object::{
     Attributes, Content, ContentHeaders, Etag, ExtentRange, ObjectRow, OlderVersionRow, VersionKind,
 };
+use crate::rows::owner::OwnerRow;
 use crate::rows::profile::ProfileId;
 use crate::rows::quarantine::EndedSessionRow;
 use crate::rows::session::{Lease, LeaseRow, SlotRow};
@@ -78,6 +79,7 @@ pub(crate) fn whole() -> MapRows {
         access_changed: None,
     };
     put(&mut rows, &BUCKET, row);
+    put(&mut rows, &"me".to_owned(), OwnerRow { buckets: 1, bucket_limit: None });
     put(&mut rows, &BUCKET, BucketLedgerRow { objects: 1, versions: 1, bytes: 10 });
     let extent = ExtentId { write: write(1), ordinal: 0 };
     let range = ExtentRange { extent, offset: 0, length: 10 };
@@ -165,6 +167,10 @@ fn every_checker_can_fail() {
             }),
         ),
         ("ended_sessions_are_bounded", Box::new(|rows| put(rows, &SessionId(5), EndedSessionRow::default()))),
+        (
+            "owner_ledgers_balance",
+            Box::new(|rows| put(rows, &"me".to_owned(), OwnerRow { buckets: 2, bucket_limit: None })),
+        ),
         ("drives_are_indexed_by_node", Box::new(|rows| put(rows, &(NodeId(2), DriveId(1)), NodeDriveRow {}))),
         (
             "only_the_living_hold",
@@ -245,7 +251,10 @@ fn every_checker_can_fail() {
                 put(rows, &(UploadId(version), 1), part);
             }),
         ),
-        ("upload_ledgers_balance", Box::new(|rows| put(rows, &BUCKET, BucketUploadsRow { uploads: 1, bytes: 0 }))),
+        (
+            "upload_ledgers_balance",
+            Box::new(|rows| put(rows, &BUCKET, BucketUploadsRow { uploads: 1, bytes: 0, parts: 0 })),
+        ),
         (
             "rows_are_bounded",
             Box::new(|rows| {

@@ -58,6 +58,7 @@ pub(super) fn upload_ledgers_balance(rows: &Loaded, found: &mut Vec<String>) {
         let ledger = buckets.entry(*bucket).or_default();
         ledger.uploads += 1;
         ledger.bytes += uploads.get(upload).map_or(0, |ledger| ledger.bytes);
+        ledger.parts += uploads.get(upload).map_or(0, |ledger| u64::from(ledger.parts));
     }
     // When a part was replaced is no count.
     let counts =

@@ -174,6 +174,10 @@ impl Operation {
                 of("Recoded", bucket, format!("profile={}", profile.0))
             }
             Self::Condemn { chunk, drive } => plain("Condemn", format!("chunk={chunk} drive={drive}")),
+            Self::SetBucketLimit(owner, limit) => {
+                let limit = limit.map_or_else(|| "default".to_owned(), |limit| limit.to_string());
+                plain("SetBucketLimit", format!("owner={} limit={limit}", if owner.is_empty() { "*" } else { owner }))
+            }
             Self::SuspectRollback => plain("SuspectRollback", String::new()),
             Self::PurgeQuarantine(last) => plain("PurgeQuarantine", format!("last_write={last}")),
             Self::Collected { garbage } => plain("Collected", format!("chunks={}", garbage.len())),

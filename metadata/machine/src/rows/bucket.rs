@@ -5,6 +5,13 @@ use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::lock::BucketLock;
+use crate::rows::upload::BucketUploadsRow;
+
+/// A quota on bytes alone allows one object for this many of its bytes, so that empty objects are not free...
+const BYTES_PER_IMPLIED_OBJECT: u64 = 512;
+
+/// ...but at least this many, so that an upload with the most parts always fits.
+const IMPLIED_OBJECTS_MIN: u64 = 20_000;
 
 /// The id of a bucket that an operation of an entry makes: 48 bits of the entry's index, 16 of the operation's place, because
 /// one entry may make many. A million entries a second would use the 48 bits up in nine years.
@@ -41,9 +48,32 @@ pub struct Quota {
     /// The sizes of all versions, and of the parts of uploads under way.
     #[n(0)]
     pub bytes: Option<u64>,
-    /// Keys whose newest version is an object.
+    /// Versions, delete markers, uploads in progress and their parts.
     #[n(1)]
     pub objects: Option<u64>,
+}
+
+impl Quota {
+    /// The limit on [`Usage::objects`]: the one that was set, or the one that the limit on bytes implies.
+    pub fn object_limit(&self) -> Option<u64> {
+        self.objects.or(self.bytes.map(|bytes| (bytes / BYTES_PER_IMPLIED_OBJECT).max(IMPLIED_OBJECTS_MIN)))
+    }
+}
+
+/// What a bucket's quota counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Usage {
+    /// The sizes of all versions, and of the parts of uploads in progress.
+    pub bytes: u64,
+    /// Versions, delete markers, uploads in progress and their parts: each is a row on every node.
+    pub objects: u64,
+}
+
+impl Usage {
+    /// From a bucket's two ledgers.
+    pub fn of(ledger: &BucketLedgerRow, uploads: &BucketUploadsRow) -> Self {
+        Self { bytes: ledger.bytes + uploads.bytes, objects: ledger.versions + uploads.uploads + uploads.parts }
+    }
 }
 
 /// A bucket.

@@ -245,6 +245,21 @@ pub struct BucketUploadsRow {
     /// The bytes of their parts.
     #[n(1)]
     pub bytes: u64,
+    /// How many parts they have.
+    #[n(2)]
+    pub parts: u64,
+}
+
+impl BucketUploadsRow {
+    /// The counts without one of the uploads.
+    pub(crate) fn without(self, upload: &UploadLedgerRow) -> Self {
+        let less = |count: u64, by: u64| count.checked_sub(by).expect("invariant 11: a bucket counts every upload");
+        Self {
+            uploads: less(self.uploads, 1),
+            bytes: less(self.bytes, upload.bytes),
+            parts: less(self.parts, u64::from(upload.parts)),
+        }
+    }
 }
 
 impl Row for BucketUploadsRow {

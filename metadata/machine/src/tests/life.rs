@@ -2,8 +2,14 @@
 
 use cairn_core::{BucketId, DriveId, LogIndex, NodeId, ObjectKey};
 
+use super::Examples;
 use crate::operation::{Guard, Location, ObjectGuard, Operation, VersionChoice};
 use crate::rows::bucket::Quota;
+use crate::rows::owner::OwnerRow;
+
+pub(super) fn rows(on: &mut impl Examples) {
+    on.row("owner", &"AKIA".to_owned(), OwnerRow { buckets: 3, bucket_limit: Some(100) });
+}
 
 pub(super) fn operations() -> Vec<(&'static str, Operation)> {
     let object = Some(Box::new(ObjectGuard::new(ObjectKey::new("k").unwrap(), VersionChoice::Newest, true, None)));
@@ -12,6 +18,7 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
     vec![
         ("guarded", guard.protect(Operation::DeleteBucket { id: BucketId(9 << 16) })),
         ("set_quota", Operation::SetQuota(BucketId(9 << 16), Quota { bytes: Some(1 << 40), objects: None })),
+        ("set_bucket_limit", Operation::SetBucketLimit("AKIA".into(), Some(100))),
         ("remove_node", Operation::RemoveNode(NodeId(11))),
         ("set_zone", Operation::SetZone(NodeId(11), "east".into())),
         ("report_full", Operation::ReportFull(NodeId(11), true)),

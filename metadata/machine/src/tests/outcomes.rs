@@ -38,6 +38,7 @@ pub(super) fn every_outcome() -> Vec<(&'static str, Outcome)> {
         ("no_such_upload", refused(Refusal::NoSuchUpload)),
         ("part_changed", refused(Refusal::PartChanged { number: 10_000 })),
         ("quarantined", refused(Refusal::Quarantined)),
+        ("too_many_buckets", refused(Refusal::TooManyBuckets { limit: 100 })),
         ("marker", refused(Refusal::Marker)),
         ("admitted", Outcome::Admitted { member: 61 }),
         ("locked", refused(Refusal::Locked)),

@@ -11,7 +11,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::operation::{EtagCondition, Guard, ObjectGuard};
-use crate::rows::bucket::{BucketLedgerRow, Versioning};
+use crate::outcome::QuotaUnit;
+use crate::rows::bucket::{BucketLedgerRow, Quota, Versioning};
 use crate::rows::extent::{ExtentPlace, ExtentRow};
 use crate::rows::manifest::{ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
 use crate::rows::object::{Content, ExtentRange, ObjectRow, OlderVersionRow};
@@ -80,6 +81,8 @@ enum Background {
     HalfWritten,
     /// A node is full while an object is written to this key.
     Full(usize),
+    /// Tries limits that the bucket and its owner have just reached, on a copy of the rows.
+    Limits,
     /// An orphan of a new session, which either crashes or is unknown to the metadata.
     Orphan {
         rolled_back: bool,
@@ -130,6 +133,7 @@ fn background() -> impl Strategy<Value = Background> {
         1 => Just(Background::HalfWritten),
         1 => (0..KEYS.len()).prop_map(Background::Full),
         1 => prop::bool::ANY.prop_map(|rolled_back| Background::Orphan { rolled_back }),
+        2 => Just(Background::Limits),
         1 => Just(Background::Repeat),
     ]
 }
@@ -460,6 +464,7 @@ impl Model {
                 }
                 assert!(!quarantine::is_quarantined(lab, session, 1));
             }
+            Background::Limits => self.try_limits(),
             Background::Repeat => {
                 let Some((proposal, answer)) = self.last.clone() else { return };
                 let number = proposal.request.unwrap().number;
@@ -475,6 +480,27 @@ impl Model {
                 }
             }
         }
+    }
+
+    /// A quota admits exactly as many versions, markers, uploads and parts as the model has, and never refuses to delete an
+    /// object.
+    fn try_limits(&self) {
+        let (mut lab, bucket) = (self.lab.clone(), self.bucket);
+        let most = (self.keys.values().map(Vec::len).sum::<usize>() + self.uploads.count_with_parts() + 1) as u64;
+        let quota = Quota { bytes: None, objects: Some(most) };
+        assert_eq!(lab.one(GATE, Operation::SetQuota(bucket, quota)), Outcome::Done);
+        lab.upload(bucket, "last");
+        let exceeded = Outcome::Refused(Refusal::QuotaExceeded { most, unit: QuotaUnit::Objects });
+        assert_eq!(lab.one(GATE, create(bucket, "too many")), exceeded);
+        for (at, name) in KEYS.iter().enumerate() {
+            if self.newest(at).is_some_and(|version| version.object.is_some()) {
+                assert!(matches!(lab.one(GATE, delete(bucket, name)), Outcome::Deleted { .. }));
+            }
+        }
+        assert_eq!(lab.one(GATE, Operation::SetBucketLimit("root".into(), Some(1))), Outcome::Done);
+        let name = BucketName::new("second").unwrap();
+        let second = lab.one(GATE, Operation::CreateBucket { name, owner: "root".into(), lock: None, acl: None });
+        assert_eq!(second, Outcome::Refused(Refusal::TooManyBuckets { limit: 1 }));
     }
 
     /// The rows show what the model knows, of every key and every version.

@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::outcome::QuotaUnit;
-use crate::rows::bucket::{BucketLedgerRow, Quota};
+use crate::rows::bucket::{BucketLedgerRow, Quota, Versioning};
+use crate::rows::owner::{BUCKET_LIMIT_DEFAULT, EVERY_OWNER, OwnerRow, cluster_owner};
 
 fn limit(lab: &mut Lab, bucket: BucketId, bytes: Option<u64>, objects: Option<u64>) {
     assert_eq!(lab.one(GATE, Operation::SetQuota(bucket, Quota { bytes, objects })), Outcome::Done);
@@ -83,4 +84,105 @@ fn a_quota_needs_a_bucket() {
     let (mut lab, _) = Lab::formed();
     let set = Operation::SetQuota(BucketId(12345), Quota::default());
     assert_eq!(refusal(&lab.one(GATE, set)), Some(&Refusal::NoSuchBucket));
+}
+
+/// A versioned bucket with an object quota.
+fn versioned(objects: u64) -> (Lab, BucketId) {
+    let (mut lab, bucket) = Lab::formed();
+    assert_eq!(lab.one(GATE, Operation::SetVersioning { id: bucket, versioning: Versioning::Enabled }), Outcome::Done);
+    limit(&mut lab, bucket, None, Some(objects));
+    (lab, bucket)
+}
+
+#[test]
+fn versions_and_delete_markers_count_as_objects() {
+    let (mut lab, bucket) = versioned(3);
+    for _ in 0..2 {
+        assert!(matches!(put(&mut lab, bucket, "a"), Outcome::Put { .. }));
+    }
+    assert!(matches!(lab.one(GATE, delete(bucket, "absent")), Outcome::Deleted { marker: true, .. }));
+    assert!(exceeds(&put(&mut lab, bucket, "a"), 3, QuotaUnit::Objects));
+    assert!(exceeds(&lab.one(GATE, delete(bucket, "absent")), 3, QuotaUnit::Objects));
+}
+
+#[test]
+fn full_versioned_bucket_can_be_emptied() {
+    let (mut lab, bucket) = versioned(1);
+    let Outcome::Put { version, .. } = put(&mut lab, bucket, "a") else { panic!("the bucket is empty") };
+    let Outcome::Deleted { version: Some(marker), .. } = lab.one(GATE, delete(bucket, "a")) else {
+        panic!("an object can be deleted at the quota")
+    };
+    assert!(exceeds(&lab.one(GATE, delete(bucket, "a")), 1, QuotaUnit::Objects), "a marker on top of a marker");
+    for version in [marker, version] {
+        let deleted = lab.one(GATE, delete_version(bucket, "a", VersionChoice::Exactly(version)));
+        assert!(matches!(deleted, Outcome::Deleted { .. }), "{deleted:?}");
+    }
+    assert!(matches!(put(&mut lab, bucket, "b"), Outcome::Put { .. }));
+}
+
+#[test]
+fn uploads_and_empty_parts_count_as_objects_until_completion() {
+    let (mut lab, bucket) = versioned(3);
+    let upload = lab.upload(bucket, "long");
+    let empty = |number| put_part(bucket, "long", upload, number, 0, NewContent::Extents(vec![]));
+    let parts = [lab.part(bucket, "long", upload, 1)];
+    assert!(matches!(lab.one(GATE, empty(2)), Outcome::PartPut { .. }));
+    assert!(exceeds(&lab.one(GATE, empty(3)), 3, QuotaUnit::Objects));
+    assert!(exceeds(&lab.one(GATE, create(bucket, "other")), 3, QuotaUnit::Objects));
+    assert!(matches!(lab.one(GATE, empty(2)), Outcome::PartPut { .. }), "a part may be replaced");
+    let manifest = ManifestId(lab.write(GATE));
+    assert_eq!(lab.one(GATE, parts_page(bucket, "long", upload, manifest, 0, &parts)), Outcome::Done);
+    let completed = lab.one(GATE, complete(bucket, "long", upload, manifest, Conditions::default()));
+    assert!(matches!(completed, Outcome::Put { .. }), "{completed:?}");
+    lab.upload(bucket, "other");
+}
+
+#[test]
+fn byte_quota_alone_limits_empty_objects() {
+    let (mut lab, bucket) = Lab::formed();
+    limit(&mut lab, bucket, Some(1000), None);
+    let mut put_empty = |number: u64| {
+        let put = put_with(bucket, &number.to_string(), 0, NewContent::Extents(vec![]), Conditions::default());
+        lab.measured(GATE, put).0
+    };
+    assert!((0..20_000).all(|number| matches!(put_empty(number), Outcome::Put { .. })));
+    assert!(exceeds(&put_empty(20_000), 20_000, QuotaUnit::Objects));
+}
+
+fn create_bucket(lab: &mut Lab, owner: &str) -> Outcome {
+    let name = BucketName::new(format!("bucket-{}", lab.index.0)).unwrap();
+    lab.one(GATE, Operation::CreateBucket { name, owner: owner.into(), lock: None, acl: None })
+}
+
+fn limit_buckets(lab: &mut Lab, owner: &str, limit: Option<u64>) {
+    assert_eq!(lab.one(GATE, Operation::SetBucketLimit(owner.into(), limit)), Outcome::Done);
+}
+
+#[test]
+fn bucket_limit_applies_to_each_user_and_not_to_root() {
+    let (mut lab, _) = Lab::formed();
+    let refused = |limit| Outcome::Refused(Refusal::TooManyBuckets { limit });
+    limit_buckets(&mut lab, EVERY_OWNER, Some(1));
+    let Outcome::BucketCreated(id) = create_bucket(&mut lab, "ada") else { panic!("the first bucket fits") };
+    assert_eq!(create_bucket(&mut lab, "ada"), refused(1));
+    for owner in ["bob", &cluster_owner(ClusterId(7)), &cluster_owner(ClusterId(7))] {
+        assert!(matches!(create_bucket(&mut lab, owner), Outcome::BucketCreated(_)));
+    }
+    limit_buckets(&mut lab, "ada", Some(2));
+    assert!(matches!(create_bucket(&mut lab, "ada"), Outcome::BucketCreated(_)));
+    assert_eq!(create_bucket(&mut lab, "ada"), refused(2));
+    assert_eq!(lab.one(GATE, Operation::DeleteBucket { id }), Outcome::Done);
+    assert!(matches!(create_bucket(&mut lab, "ada"), Outcome::BucketCreated(_)));
+    limit_buckets(&mut lab, "ada", None);
+    assert_eq!(create_bucket(&mut lab, "ada"), refused(1));
+}
+
+#[test]
+fn bucket_limit_has_a_default() {
+    let (mut lab, _) = Lab::formed();
+    let full = OwnerRow { buckets: BUCKET_LIMIT_DEFAULT, bucket_limit: None };
+    lab.rows.apply([(OwnerRow::key(&"ada".to_owned()), Some(full.encode()))]);
+    let name = BucketName::new("one-more").unwrap();
+    let (outcome, _) = lab.measured(GATE, Operation::CreateBucket { name, owner: "ada".into(), lock: None, acl: None });
+    assert_eq!(outcome, Outcome::Refused(Refusal::TooManyBuckets { limit: BUCKET_LIMIT_DEFAULT }));
 }

@@ -103,7 +103,7 @@ fn five_tebibytes(lab: &mut Lab, bucket: BucketId) -> (UploadId, Vec<ChosenPart>
     let ledger = lab.get::<ExtentRow>(&extent).unwrap();
     put(lab, &extent, ExtentRow { references, length, ..ledger });
     put(lab, &upload, UploadLedgerRow { parts: PARTS_MAX, bytes: OBJECT_BYTES_MAX, replaced: None });
-    put(lab, &bucket, BucketUploadsRow { uploads: 1, bytes: OBJECT_BYTES_MAX });
+    put(lab, &bucket, BucketUploadsRow { uploads: 1, bytes: OBJECT_BYTES_MAX, parts: PARTS_MAX.into() });
     // The object that lent its extent has grown with it.
     let name = (bucket, key("source"));
     let mut source = lab.get::<ObjectRow>(&name).unwrap();
@@ -307,7 +307,7 @@ fn a_retirement_does_not_walk_over_what_went_before() {
     put(&mut lab, &extent, ExtentRow { references: u32::from(count) + 1, ..row });
     let bytes = u64::from(count) * u64::from(LENGTH);
     put(&mut lab, &upload, UploadLedgerRow { parts: count, bytes, replaced: None });
-    put(&mut lab, &bucket, BucketUploadsRow { uploads: 1, bytes });
+    put(&mut lab, &bucket, BucketUploadsRow { uploads: 1, bytes, parts: count.into() });
     lab.check();
     lab.one(GATE, abort(bucket, "a", upload));
     // All steps in one entry, where what went is still in the rows below.

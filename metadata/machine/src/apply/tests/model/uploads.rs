@@ -86,6 +86,13 @@ pub(super) struct Uploads {
     config: Option<BucketConfig>,
 }
 
+impl Uploads {
+    /// The open uploads and their parts.
+    pub(super) fn count_with_parts(&self) -> usize {
+        self.open.values().map(|upload| 1 + upload.parts.len()).sum()
+    }
+}
+
 #[derive(Debug, Clone, Default)]
 struct Upload {
     key: usize,

@@ -1,0 +1,51 @@
+//! Bucket owners: how many buckets each one has, and how many it may have.
+
+use cairn_core::ClusterId;
+use minicbor::{Decode, Encode};
+
+use crate::row::{Row, Table, cbor_row};
+
+/// How many buckets a user may own unless an administrator has set a limit. The same as the default of Amazon S3.
+pub const BUCKET_LIMIT_DEFAULT: u64 = 10_000;
+
+/// The key of the row whose limit applies to every user without one. No owner has an empty id.
+pub const EVERY_OWNER: &str = "";
+
+/// The id that all root keys share, in the form that S3 gives to owners: 64 hexadecimal digits. It has no bucket limit.
+pub fn cluster_owner(cluster: ClusterId) -> String {
+    format!("{:0>64}", cluster.to_string())
+}
+
+/// An owner, by its id. An absent row means the default.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct OwnerRow {
+    /// How many buckets it owns (invariant 11).
+    #[n(0)]
+    pub buckets: u64,
+    /// How many it may own, if an administrator has set that.
+    #[n(1)]
+    pub bucket_limit: Option<u64>,
+}
+
+impl OwnerRow {
+    /// The limit that applies to this owner, given the row of [`EVERY_OWNER`].
+    pub fn effective_limit(&self, every_owner: &Self) -> u64 {
+        self.bucket_limit.or(every_owner.bucket_limit).unwrap_or(BUCKET_LIMIT_DEFAULT)
+    }
+}
+
+impl Row for OwnerRow {
+    const TABLE: Table = Table::Owner;
+    type Key = String;
+
+    fn write_key(key: &String, out: &mut Vec<u8>) {
+        out.extend_from_slice(key.as_bytes());
+    }
+
+    fn read_key(bytes: &[u8]) -> Option<String> {
+        String::from_utf8(bytes.to_vec()).ok()
+    }
+
+    cbor_row!();
+}
