@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use cairn_core::admission;
 use cairn_core::{Entropy, NodeId};
-use futures::future::BoxFuture;
+use futures::future::{AbortHandle, AbortRegistration, Abortable, BoxFuture};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -47,7 +47,8 @@ const REQUEST_PATIENCE: Duration = Duration::from_secs(30);
 /// The longest that an answer may take, whatever the caller says.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(600);
 
-/// Greetings under way at a time: strangers can hold no more than so many sockets, for [`GREETING_PATIENCE`] each.
+/// The most handshakes in progress. One more displaces the oldest handshake of the source address that has the most, so
+/// unauthenticated peers cannot keep a node from connecting.
 const GREETINGS_MAX: usize = 256;
 
 /// Memory that arriving messages may take: ten of the longest, or hundreds of ordinary chunks.
@@ -121,7 +122,7 @@ struct Shared {
     services: Services,
     entropy: Arc<dyn Entropy>,
     slots: Slots,
-    greetings: Arc<Semaphore>,
+    greetings: admission::Slots<AbortHandle>,
     memory: Memory,
     stopping: CancellationToken,
     closed: CancellationToken,
@@ -157,7 +158,7 @@ impl Listener {
                 services: options.services,
                 entropy,
                 slots: Slots::default(),
-                greetings: Arc::new(Semaphore::new(GREETINGS_MAX)),
+                greetings: admission::Slots::new(GREETINGS_MAX),
                 memory: Memory::new(MEMORY_BYTES),
                 stopping: CancellationToken::new(),
                 closed: CancellationToken::new(),
@@ -215,18 +216,15 @@ async fn accept(mut acceptor: Box<dyn Acceptor>, shared: Arc<Shared>, tasks: Tas
         };
         match accepted {
             Ok((stream, from)) => {
-                // Too many strangers at the door: the newest is turned away, and whoever belongs here tries again.
-                let Ok(place) = shared.greetings.clone().try_acquire_owned() else {
-                    shared.meter.0.strangers.fetch_add(1, Ordering::Relaxed);
-                    continue;
-                };
+                let (handshake, eviction) = AbortHandle::new_pair();
+                let Some(place) = shared.greetings.admit(from.ip().into(), handshake) else { continue };
                 let shared = shared.clone();
                 tasks.spawn(async move {
                     let closed = shared.closed.clone();
                     tokio::select! {
                         biased;
                         () = closed.cancelled() => {}
-                        () = connection(stream, from, shared, place) => {}
+                        () = connection(stream, from, shared, (place, eviction)) => {}
                     }
                 });
             }
@@ -243,12 +241,13 @@ async fn connection(
     mut stream: BoxStream,
     from: SocketAddr,
     shared: Arc<Shared>,
-    place: tokio::sync::OwnedSemaphorePermit,
+    (place, eviction): (admission::Slot<AbortHandle>, AbortRegistration),
 ) {
     let full = |peer, class| shared.slots.full(peer, class);
     let keys = shared.keys.current();
     let greeting = respond(&mut stream, &keys, shared.node, &*shared.entropy, full);
-    let greeted = timeout(GREETING_PATIENCE, greeting).await.unwrap_or(Err(GreetError::Late));
+    let greeted = timeout(GREETING_PATIENCE, Abortable::new(greeting, eviction)).await;
+    let greeted = greeted.ok().and_then(Result::ok).unwrap_or(Err(GreetError::Late));
     drop(place);
     let Greeted { peer, class, keys, under } = match greeted {
         Ok(greeted) => greeted,

@@ -61,6 +61,20 @@ async fn whoever_does_not_greet_hears_nothing() {
 }
 
 #[tokio::test]
+async fn silent_connections_from_many_addresses_do_not_keep_a_node_out() {
+    let node = Node::tcp_at(NodeId(1), loopback(), &SECRET).await;
+    let friend = Node::tcp_at(NodeId(2), loopback(), &SECRET).await;
+    let mut silent = Vec::new();
+    for number in 0..300 {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(SocketAddr::from(([127, 0, 0, (number % 100) as u8 + 2], 0))).unwrap();
+        silent.push(socket.connect(node.listener.address()).await.unwrap());
+    }
+    friend.knows(&node);
+    friend.pool.call(node.id, Class::Control, ask(b"x"), PATIENCE).await.unwrap();
+}
+
+#[tokio::test]
 async fn another_secret_is_a_stranger_in_both_directions() {
     let node = Node::tcp_at(NodeId(1), loopback(), &SECRET).await;
     let other = Node::tcp_at(NodeId(2), loopback(), &[8; 32]).await;

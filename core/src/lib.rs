@@ -15,8 +15,10 @@
 //! - [`follow`]: a value that many wait for
 //! - [`latency`]: how long a drive takes
 //! - [`buffers`]: long memory, used again
+//! - [`admission`]: bounded slots, shared fairly between source addresses
 //! - [`units`]: sizes that several rooms share
 
+pub mod admission;
 pub mod buffers;
 pub mod capacity;
 pub mod chunk;

@@ -4,10 +4,10 @@
 //! `GET /metrics`, `/health/live` and `/health/ready`, the last two as where S3 is served.
 
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::admission::Slots;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -15,13 +15,12 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::Metrics;
 
-/// The most that ask at a time; who comes beyond waits in the kernel's queue.
-const CONNECTIONS_MAX: usize = 16;
+/// The most connections at a time. One more displaces the oldest connection of the source address that has the most.
+const CONNECTIONS_MAX: usize = 64;
 
 /// How long a question may take to be asked.
 const HEADER_READ_MAX: Duration = Duration::from_secs(10);
@@ -46,13 +45,12 @@ pub async fn told(listener: Option<&TcpListener>, metrics: Metrics) -> Infallibl
 
 /// Answers until it is dropped.
 pub async fn serve(listener: &TcpListener, metrics: Metrics) -> Infallible {
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let slots = Slots::new(CONNECTIONS_MAX);
     let mut running = JoinSet::new();
     loop {
-        let permit = Arc::clone(&room).acquire_owned().await.expect("the semaphore is never closed");
         while running.try_join_next().is_some() {}
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        let (stream, peer) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "a connection for metrics could not be accepted");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -60,7 +58,7 @@ pub async fn serve(listener: &TcpListener, metrics: Metrics) -> Infallible {
             }
         };
         let metrics = metrics.clone();
-        running.spawn(async move {
+        running.spawn(slots.run(peer.ip().into(), async move {
             let answer = service_fn(move |request| {
                 let metrics = metrics.clone();
                 async move { Ok::<_, Infallible>(answer(&metrics, request).await) }
@@ -73,8 +71,7 @@ pub async fn serve(listener: &TcpListener, metrics: Metrics) -> Infallible {
                 Ok(Ok(())) | Err(_) => {}
                 Ok(Err(error)) => tracing::debug!(%error, "a connection for metrics broke off"),
             }
-            drop(permit);
-        });
+        }));
     }
 }
 

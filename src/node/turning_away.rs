@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::admission::Slots;
 use cairn_gateway::admin::diagnostics::{self, LocalCaller};
 use cairn_gateway::signature_v4::usual::Circumstances;
 use cairn_gateway::tls::Tls;
@@ -21,7 +22,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use crate::admin::report_body;
@@ -29,8 +29,8 @@ use crate::node::startup::{Opened, Phase, Startup};
 use crate::status::Node;
 use crate::status::quorum::LocalState;
 
-/// Connections at a time; more wait to be accepted.
-const CONNECTIONS_MAX: usize = 64;
+/// The most connections at a time. One more displaces the oldest connection of the source address that has the most.
+const CONNECTIONS_MAX: usize = 256;
 
 /// How long a client may take for the head of its request.
 const HEAD_PATIENCE: Duration = Duration::from_secs(5);
@@ -43,12 +43,11 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Answers everybody so, for as long as it is asked to.
 pub async fn turn_away(listener: &TcpListener, tls: Option<Arc<Tls>>, startup: Arc<Startup>) -> Infallible {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let slots = Slots::new(CONNECTIONS_MAX);
     let mut connections = JoinSet::new();
     loop {
-        let place = places.clone().acquire_owned().await.expect("this semaphore is never closed");
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        let (stream, peer) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "a connection could not be accepted");
                 tokio::time::sleep(ACCEPT_REST).await;
@@ -57,14 +56,13 @@ pub async fn turn_away(listener: &TcpListener, tls: Option<Arc<Tls>>, startup: A
         };
         while connections.try_join_next().is_some() {}
         let serving = serve(stream, tls.clone(), startup.clone());
-        connections.spawn(async move {
-            let _place = place;
+        connections.spawn(slots.run(peer.ip().into(), async move {
             if let Err(error) =
                 tokio::time::timeout(CONNECTION_TIMEOUT, serving).await.unwrap_or_else(|late| Err(late.into()))
             {
                 tracing::debug!(%error, "a client did not wait to be turned away");
             }
-        });
+        }));
     }
 }
 

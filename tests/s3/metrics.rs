@@ -30,6 +30,24 @@ fn value(text: &str, line: &str) -> f64 {
 }
 
 #[tokio::test]
+async fn silent_connections_do_not_keep_a_scraper_out() {
+    let home = tempfile::tempdir().unwrap();
+    let server = fresh(&home).args(&["--metrics", "127.0.0.1:0"]).start();
+    let address = server.metrics();
+    let host = address.trim_start_matches("http://").split('/').next().unwrap();
+    let mut silent = Vec::new();
+    for number in 0..100 {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, number + 2], 0).into()).unwrap();
+        silent.push(socket.connect(host.parse().unwrap()).await.unwrap().into_std().unwrap());
+    }
+    assert_eq!(get(&address, "GET", "/health/live").0, 200);
+    // The scraper did not have to wait until the connections ahead of it had timed out.
+    let still_open = silent.pop().unwrap().read(&mut [0]).unwrap_err();
+    assert_eq!(still_open.kind(), std::io::ErrorKind::WouldBlock);
+}
+
+#[tokio::test]
 async fn a_scraper_hears_what_was_asked_and_how_safe_it_is() {
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).args(&["--metrics", "127.0.0.1:0"]).start();

@@ -1,0 +1,250 @@
+//! Fair admission to a bounded number of slots, such as the connections of a listener.
+//!
+//! While slots are free, any source may take any number of them. When all are taken, a newcomer displaces an occupant:
+//!
+//! 1. one that has been idle for a while, or a slow one of the newcomer's own source or of a source that holds more slots; among
+//!    these, the one with the greatest product of that duration and the slots that its source holds;
+//! 2. otherwise, the oldest occupant of the source that holds the most slots, if that is more than the newcomer's source holds.
+//!
+//! If there is no such occupant, the newcomer is rejected. A source that holds nothing is therefore always admitted.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::future::{AbortHandle, Abortable};
+
+/// An occupant that has been idle for less than this is probably about to be used again.
+const IDLE_MIN: Duration = Duration::from_secs(2);
+
+/// The unit that limits apply to: an IPv4 address, or an IPv6 /64, because one host usually controls a whole /64.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Source(IpAddr);
+
+impl From<IpAddr> for Source {
+    fn from(address: IpAddr) -> Self {
+        Self(match address.to_canonical() {
+            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+            address => address,
+        })
+    }
+}
+
+/// What an occupant is doing with its slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Activity {
+    /// It makes progress, or waits for the server.
+    #[default]
+    Busy,
+    /// It has had no work for this long.
+    Idle(Duration),
+    /// Its peer is this far behind.
+    Slow(Duration),
+}
+
+/// The holder of a slot. Both methods are called with the table locked.
+pub trait Occupant {
+    /// What it is doing.
+    fn activity(&self) -> Activity;
+    /// Ends it. Its slot has already been given away.
+    fn evict(&self);
+}
+
+/// A bounded table of slots.
+#[derive(Debug)]
+pub struct Slots<T>(Arc<Mutex<Table<T>>>);
+
+#[derive(Debug)]
+struct Table<T> {
+    free: usize,
+    next_id: u64,
+    sources: BTreeMap<Source, BTreeMap<u64, T>>,
+}
+
+/// One slot, which is released on drop.
+#[derive(Debug)]
+pub struct Slot<T> {
+    table: Arc<Mutex<Table<T>>>,
+    source: Source,
+    id: u64,
+    /// Whether another occupant was evicted to make room for this one.
+    pub displaced: bool,
+}
+
+fn lock<T>(table: &Mutex<Table<T>>) -> MutexGuard<'_, Table<T>> {
+    table.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl<T> Table<T> {
+    fn remove(&mut self, source: Source, id: u64) -> Option<T> {
+        let occupants = self.sources.get_mut(&source)?;
+        let occupant = occupants.remove(&id)?;
+        if occupants.is_empty() {
+            self.sources.remove(&source);
+        }
+        self.free += 1;
+        Some(occupant)
+    }
+}
+
+impl<T: Occupant> Table<T> {
+    fn victim(&self, newcomer: Source) -> Option<(Source, u64)> {
+        let newcomer_holds = self.sources.get(&newcomer).map_or(0, BTreeMap::len);
+        let ranked = self.sources.iter().flat_map(|(&source, occupants)| {
+            let holds = occupants.len();
+            occupants.iter().filter_map(move |(&id, occupant)| {
+                let (activity, larger) = (occupant.activity(), holds > newcomer_holds);
+                let stale_for = match activity {
+                    Activity::Idle(time) if time >= IDLE_MIN => Some(time),
+                    Activity::Slow(time) if larger || source == newcomer => Some(time),
+                    _ if larger => None,
+                    _ => return None,
+                };
+                let weight = stale_for.map(|time| time.as_millis() * holds as u128);
+                Some(((weight, holds, activity != Activity::Busy, Reverse(id)), (source, id)))
+            })
+        });
+        ranked.max().map(|(_, victim)| victim)
+    }
+}
+
+impl<T: Occupant> Slots<T> {
+    /// A table of `capacity` slots, at least one.
+    pub fn new(capacity: usize) -> Self {
+        Self(Arc::new(Mutex::new(Table { free: capacity.max(1), next_id: 0, sources: BTreeMap::new() })))
+    }
+
+    /// Takes a slot, evicting another occupant if necessary. Returns `None` if the newcomer is rejected.
+    pub fn admit(&self, source: Source, occupant: T) -> Option<Slot<T>> {
+        let mut table = lock(&self.0);
+        let displaced = table.free == 0;
+        if displaced {
+            let (source, id) = table.victim(source)?;
+            table.remove(source, id).expect("the victim is in the table").evict();
+        }
+        let id = table.next_id;
+        table.next_id += 1;
+        table.free -= 1;
+        table.sources.entry(source).or_default().insert(id, occupant);
+        Some(Slot { table: Arc::clone(&self.0), source, id, displaced })
+    }
+
+    /// The current occupants.
+    pub fn occupants(&self) -> Vec<T>
+    where
+        T: Clone,
+    {
+        lock(&self.0).sources.values().flat_map(BTreeMap::values).cloned().collect()
+    }
+}
+
+impl<T> Drop for Slot<T> {
+    fn drop(&mut self) {
+        let _dropped_after_unlocking = lock(&self.table).remove(self.source, self.id);
+    }
+}
+
+/// A task that should take only a moment, such as a handshake. If the table is full of them, they are all slow.
+impl Occupant for AbortHandle {
+    fn activity(&self) -> Activity {
+        Activity::Slow(Duration::ZERO)
+    }
+
+    fn evict(&self) {
+        self.abort();
+    }
+}
+
+impl Slots<AbortHandle> {
+    /// Takes a slot at once, evicting the oldest task of the largest source if necessary, and holds it while `work` runs. The
+    /// future yields `None` if this task is evicted in turn.
+    pub fn run<F: Future>(&self, source: Source, work: F) -> impl Future<Output = Option<F::Output>> + use<F> {
+        let (handle, registration) = AbortHandle::new_pair();
+        let (slot, work) = (self.admit(source, handle), Box::pin(work));
+        async move {
+            let _slot = slot?;
+            Abortable::new(work, registration).await.ok()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::Activity::{Busy, Idle, Slow};
+    use super::*;
+
+    const LONG: Duration = Duration::from_secs(10);
+
+    fn source(address: &str) -> Source {
+        address.parse::<IpAddr>().unwrap().into()
+    }
+
+    fn host(number: u8) -> Source {
+        IpAddr::from([10, 0, 0, number]).into()
+    }
+
+    impl Occupant for (Activity, AbortHandle) {
+        fn activity(&self) -> Activity {
+            self.0
+        }
+
+        fn evict(&self) {
+            self.1.abort();
+        }
+    }
+
+    /// Fills a table and returns the position of the occupant that a newcomer from this host displaces.
+    fn displaced(occupants: &[(u8, Activity)], newcomer: u8) -> Option<usize> {
+        let slots = Slots::new(occupants.len());
+        let admit = |&(number, activity): &(u8, Activity)| {
+            let handle = AbortHandle::new_pair().0;
+            (slots.admit(host(number), (activity, handle.clone())), handle)
+        };
+        let held: Vec<_> = occupants.iter().map(admit).collect();
+        let (slot, _) = admit(&(newcomer, Busy));
+        let evicted = held.iter().position(|(_, handle)| handle.is_aborted());
+        assert_eq!(slot.is_some(), evicted.is_some());
+        assert_eq!(slots.occupants().len(), occupants.len());
+        drop((held, slot));
+        assert_eq!(lock(&slots.0).free, occupants.len());
+        evicted
+    }
+
+    #[test]
+    fn an_ipv6_source_is_its_network_and_a_mapped_address_is_ipv4() {
+        assert_eq!(source("2001:db8:0:1::1"), source("2001:db8:0:1:ffff::2"));
+        assert_ne!(source("2001:db8:0:1::1"), source("2001:db8:0:2::1"));
+        assert_eq!(source("::ffff:10.0.0.1"), host(1));
+        assert_ne!(source("::ffff:10.0.0.1"), source("::ffff:10.0.0.2"));
+    }
+
+    #[test]
+    fn the_oldest_occupant_of_the_largest_source_is_displaced() {
+        assert_eq!(displaced(&[(1, Busy), (2, Busy), (2, Busy)], 3), Some(1));
+        assert_eq!(displaced(&[(1, Busy), (2, Busy), (3, Busy)], 4), Some(0));
+    }
+
+    #[test]
+    fn idle_and_slow_occupants_are_displaced_before_busy_ones() {
+        assert_eq!(displaced(&[(1, Busy), (1, Busy), (2, Idle(LONG))], 1), Some(2));
+        assert_eq!(displaced(&[(1, Busy), (1, Busy), (2, Slow(LONG)), (3, Slow(2 * LONG))], 4), Some(3));
+    }
+
+    #[test]
+    fn the_largest_source_cannot_displace_work_in_progress() {
+        assert_eq!(displaced(&[(1, Busy), (1, Busy), (2, Slow(LONG)), (3, Idle(Duration::ZERO))], 1), None);
+        assert_eq!(displaced(&[(1, Busy), (1, Slow(LONG)), (2, Slow(LONG))], 1), Some(1));
+    }
+
+    #[test]
+    fn an_evicted_task_ends() {
+        let slots = Slots::new(1);
+        let first = slots.run(host(1), std::future::pending::<()>());
+        let second = slots.run(host(1), async { 7 });
+        assert_eq!((first.now_or_never(), second.now_or_never()), (Some(None), Some(Some(7))));
+    }
+}
