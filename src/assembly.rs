@@ -342,7 +342,8 @@ impl Assembly {
             clock: parts.clock.clone(),
             entropy: parts.entropy.clone(),
         };
-        let gateway = Gateway::new(gateway, surroundings)?;
+        let connections_max = crate::descriptors::connections_max(gateway.connections_max);
+        let gateway = Gateway::new(GatewayConfig { connections_max, ..gateway }, surroundings)?;
         pace.give_way_to(gateway.traffic().foreground().clone());
         let standard = topology::standard(&client).await?;
         let keeping = writable.then(|| Keeping::start(log_drives, own.clone()));

@@ -25,6 +25,7 @@
 //! - [`on_site`]: what only the node can do or say that has a drive
 //! - [`bench`]: a load on any S3 server, which the crate `cairn-bench` makes
 //! - [`credentials`]: the root key; [`key_files`]: where and how keys are stored; [`tls`]: the certificate
+//! - [`descriptors`]: the limit on open files
 
 pub mod admin;
 pub mod again;
@@ -38,6 +39,7 @@ pub mod calendar;
 pub mod cli;
 pub mod config_file;
 pub mod credentials;
+pub mod descriptors;
 pub mod dev;
 pub mod doctor;
 pub mod drain;

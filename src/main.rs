@@ -52,12 +52,14 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Dev(args) => {
             log_lines::start();
+            cairn::descriptors::raise_limit();
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
             runtime.block_on(dev::run(args))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Server(args) => {
             log_lines::start();
+            cairn::descriptors::raise_limit();
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
             let result = runtime.block_on(server::run(args));
             // A disk that hangs may keep a thread for ever; nothing that it does now matters.
@@ -110,6 +112,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Node(NodeArgs { command: Some(NodeCommand::Drain(args)), .. }) => drain(&args, true),
         Command::Node(args) => {
             log_lines::start();
+            cairn::descriptors::raise_limit();
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
             let result = runtime.block_on(node::run(args));
             runtime.shutdown_timeout(SHUTDOWN_PATIENCE);

@@ -15,14 +15,17 @@ use serde::{Deserialize, Serialize};
 pub struct WallTime(#[n(0)] pub u64);
 
 impl WallTime {
+    /// The end of the year 9999, the last moment that HTTP dates and RFC 3339 can express.
+    pub const LATEST: Self = Self(253_402_300_799_999);
+
     /// Milliseconds since 1970.
     pub const fn as_millis(self) -> u64 {
         self.0
     }
 
-    /// The same moment for the standard library.
+    /// The same moment for the standard library, clamped to [`Self::LATEST`]: date formatters panic beyond that.
     pub fn to_system(self) -> SystemTime {
-        UNIX_EPOCH + Duration::from_millis(self.0)
+        UNIX_EPOCH + Duration::from_millis(self.min(Self::LATEST).0)
     }
 }
 

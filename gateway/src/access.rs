@@ -17,8 +17,8 @@ use crate::authority::decision::Decision;
 use crate::authority::demands::{self, Need};
 use crate::authority::facts::Facts;
 use crate::authority::{Identity, user_id};
+use crate::body::document::Document;
 use crate::body::{BodyFault, BodyWatch};
-use crate::budget::MemoryBudget;
 use crate::fault::Fault;
 use crate::guard::{self, BodyKind, OperationShape};
 use crate::query_string;
@@ -57,8 +57,6 @@ pub struct Access {
     pub client: Client,
     /// Time.
     pub clock: Arc<dyn Clock>,
-    /// XML bodies, which are kept whole, take their memory from this budget.
-    pub memory: MemoryBudget,
 }
 
 /// What a request wants.
@@ -228,10 +226,7 @@ impl S3Access for Access {
                 return Err(BodyFault::Sha256.into());
             }
             watch.expect(promises, sha256, bytes_max);
-            let bytes = declared_length(cx.headers()).map_or(bytes_max, |bytes| bytes.min(bytes_max));
-            if bytes > 0 {
-                watch.hold(self.memory.reserve(shape.memory_of(bytes)).await.map_err(Fault::from)?);
-            }
+            watch.buffer(Document { bytes_max, memory_per_byte: shape.memory_of(1) });
         }
         Ok(())
     }

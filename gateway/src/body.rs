@@ -1,19 +1,20 @@
 //! A request's body on its way in, watched from outside s3s.
 //!
 //! ```text
-//! hyper -> WatchedBody (idle clients, early ends, digests of XML bodies) -> s3s (signatures, aws-chunked) -> operation
+//! hyper -> WatchedBody (timeouts, early ends, digests of XML bodies) -> s3s (signatures, aws-chunked) -> operation
 //! ```
 //!
 //! s3s verifies signatures and decodes `aws-chunked`, but turns whatever goes wrong with an XML body into an internal
 //! error and never checks its digests. So the body is watched below s3s, and what was found is told to whoever answers,
 //! through the [`BodyWatch`] that both hold.
 
+pub mod document;
+
 use core::pin::Pin;
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use core::task::{Context, Poll};
 use std::error::Error;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
@@ -21,10 +22,15 @@ use s3s::stream::aws_chunked_stream::AwsChunkedStreamError;
 use s3s::stream::upload_stream::UploadStreamError;
 use s3s::{BodySizeLimitExceeded, S3Error, s3_error};
 use sha2::{Digest as _, Sha256};
-use tokio::time::Sleep;
 
+use self::document::Document;
 use crate::budget::Reservation;
 use crate::digest::{BodyHasher, Promises};
+use crate::transfer::Transfer;
+
+/// Shorter frames from the middle of a body are copied. Each would keep a whole read buffer alive for as long as its reader
+/// collects frames, as s3s does for a signed chunk.
+const SHARED_FRAME_BYTES_MIN: usize = 1024;
 
 /// What is wrong with a body.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -35,9 +41,12 @@ pub enum BodyFault {
     /// It is longer than declared. The client mends its framing.
     #[error("the body is longer than declared")]
     Overlong,
-    /// Nothing came for too long. The client sends it again.
-    #[error("the body stood still for {0:?}")]
-    Idle(Duration),
+    /// It timed out, or was evicted because another client needed its memory. The client sends it again.
+    #[error("the body arrived too slowly")]
+    TooSlow,
+    /// No memory became free for it in time. The client sends it again later.
+    #[error("no memory became free for the body")]
+    OutOfMemory,
     /// More than one operation takes.
     #[error("the body is too large")]
     TooLarge,
@@ -111,7 +120,8 @@ impl From<BodyFault> for S3Error {
     fn from(fault: BodyFault) -> Self {
         match &fault {
             BodyFault::Incomplete | BodyFault::Overlong => s3_error!(IncompleteBody),
-            BodyFault::Idle(_) => s3_error!(RequestTimeout),
+            BodyFault::TooSlow => s3_error!(RequestTimeout),
+            BodyFault::OutOfMemory => s3_error!(SlowDown),
             BodyFault::TooLarge => s3_error!(EntityTooLarge),
             BodyFault::TooSmall => s3_error!(EntityTooSmall),
             BodyFault::Form => crate::form::parts::malformed(),
@@ -142,6 +152,8 @@ pub struct BodyWatch {
     fault: OnceLock<BodyFault>,
     /// Whether all of it was read, or there was nothing to read.
     ended: AtomicBool,
+    /// Set if the body is parsed as a whole.
+    document: OnceLock<Document>,
     /// The memory of a body that is kept whole, for as long as its request lives.
     memory: OnceLock<Reservation>,
     /// How many bytes were read.
@@ -164,8 +176,13 @@ impl BodyWatch {
         *self.expected.lock().unwrap_or_else(PoisonError::into_inner) = Some(expected);
     }
 
+    /// Declares that the body is parsed as a whole. Memory is reserved for it as it arrives.
+    pub fn buffer(&self, document: Document) {
+        assert!(self.document.set(document).is_ok(), "a body is declared a document once");
+    }
+
     /// Keeps memory until the request has been answered.
-    pub fn hold(&self, memory: Reservation) {
+    fn hold(&self, memory: Reservation) {
         let held = self.memory.set(memory);
         assert!(held.is_ok(), "a request reserves memory for its body once");
     }
@@ -230,8 +247,7 @@ pub struct WatchedBody<B> {
     received: u64,
     begun: bool,
     running: Option<Box<Running>>,
-    idle_max: Duration,
-    idle: Option<Pin<Box<Sleep>>>,
+    transfer: Arc<Transfer>,
 }
 
 impl<B> core::fmt::Debug for WatchedBody<B> {
@@ -241,10 +257,10 @@ impl<B> core::fmt::Debug for WatchedBody<B> {
 }
 
 impl<B: Body<Data = Bytes>> WatchedBody<B> {
-    /// Watches a body. `idle_max` bounds how long nothing may come.
-    pub fn new(inner: B, watch: Arc<BodyWatch>, idle_max: Duration) -> Self {
+    /// Watches a body. Its progress is reported to `transfer`, and it fails when that is cancelled.
+    pub fn new(inner: B, watch: Arc<BodyWatch>, transfer: Arc<Transfer>) -> Self {
         let declared = inner.size_hint().exact();
-        Self { inner, watch, declared, received: 0, begun: false, running: None, idle_max, idle: None }
+        Self { inner, watch, declared, received: 0, begun: false, running: None, transfer }
     }
 
     fn begin(&mut self) -> Result<(), BodyFault> {
@@ -265,6 +281,7 @@ impl<B: Body<Data = Bytes>> WatchedBody<B> {
     }
 
     fn take_in(&mut self, data: &Bytes) -> Result<(), BodyFault> {
+        self.transfer.advance(data.len());
         self.received += data.len() as u64;
         self.watch.received.store(self.received, Ordering::Relaxed);
         if self.declared.is_some_and(|declared| self.received > declared) {
@@ -283,16 +300,19 @@ impl<B: Body<Data = Bytes>> WatchedBody<B> {
         if self.declared == Some(self.received) { self.judge() } else { Ok(()) }
     }
 
-    fn fail(&self, fault: BodyFault) -> Poll<Option<Result<Frame<Bytes>, BodyFault>>> {
+    fn record(&self, fault: BodyFault) -> BodyFault {
         // The first fault is the cause; what follows from it is not news.
         let _ = self.watch.fault.set(fault.clone());
-        Poll::Ready(Some(Err(fault)))
+        fault
     }
 
-    fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let idle_max = self.idle_max;
-        let idle = self.idle.get_or_insert_with(|| Box::pin(tokio::time::sleep(idle_max)));
-        idle.as_mut().poll(cx)
+    fn fail(&self, fault: BodyFault) -> Poll<Option<Result<Frame<Bytes>, BodyFault>>> {
+        Poll::Ready(Some(Err(self.record(fault))))
+    }
+
+    fn detached(&self, data: Bytes) -> Bytes {
+        let shared = data.len() >= SHARED_FRAME_BYTES_MIN || self.declared == Some(self.received);
+        if shared { data } else { Bytes::copy_from_slice(&data) }
     }
 }
 
@@ -311,18 +331,14 @@ where
         {
             return this.fail(fault);
         }
+        this.transfer.set_waiting(false);
         match Pin::new(&mut this.inner).poll_frame(cx) {
-            Poll::Pending => match this.poll_idle(cx) {
-                Poll::Pending => Poll::Pending,
-                Poll::Ready(()) => this.fail(BodyFault::Idle(this.idle_max)),
+            Poll::Pending if this.transfer.wait_for_body(cx.waker()) => Poll::Pending,
+            Poll::Pending => this.fail(BodyFault::TooSlow),
+            Poll::Ready(Some(Ok(frame))) => match frame.data_ref().map_or(Ok(()), |data| this.take_in(data)) {
+                Ok(()) => Poll::Ready(Some(Ok(frame.map_data(|data| this.detached(data))))),
+                Err(fault) => this.fail(fault),
             },
-            Poll::Ready(Some(Ok(frame))) => {
-                this.idle = None;
-                match frame.data_ref().map_or(Ok(()), |data| this.take_in(data)) {
-                    Ok(()) => Poll::Ready(Some(Ok(frame))),
-                    Err(fault) => this.fail(fault),
-                }
-            }
             Poll::Ready(Some(Err(error))) => {
                 tracing::debug!(%error, received = this.received, "a body broke off");
                 this.fail(BodyFault::Incomplete)

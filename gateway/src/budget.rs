@@ -1,36 +1,63 @@
 //! Memory that requests may hold, counted before it is taken.
 //!
-//! A reservation is taken whole or waited for, first come, first served; nobody holds part of one. Nobody waits here
-//! while holding memory of the same budget (invariant 14): a stream hands its reservation to the work that ends by
-//! itself, and only then asks for the next one. Reading and writing have a budget each, so that neither starves the
-//! other; and no access key has more than its share of one, so that somebody's thousand uploads leave room for everybody else.
+//! A reservation is granted whole or waited for. No request waits here while it holds memory of the same budget (invariant 14): a
+//! stream hands its reservation to work that ends by itself, and only then requests the next one. Reading, writing and parsing have
+//! a budget each, so that none starves another.
+//!
+//! - `usage`: the share of an access key, and the smaller one of all anonymous requests
+//! - `state`: waiting requests are served in order of how little their key holds, then their source address; those of one client in
+//!   order of arrival
+//! - `eviction`: memory is taken back from slow clients when others wait for it
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+mod eviction;
+mod state;
+mod usage;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_core::units::MIB;
 use cairn_metadata::authorship;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::oneshot;
+
+use self::state::{Claim, State};
+use self::usage::Client;
+use crate::transfer;
+
+/// The budgets of a gateway.
+#[derive(Debug)]
+pub struct Budgets {
+    /// For response bodies.
+    pub read: MemoryBudget,
+    /// For request bodies.
+    pub write: MemoryBudget,
+    /// For documents that have arrived, and what they are parsed into.
+    pub parse: MemoryBudget,
+}
 
 /// A budget of bytes. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct MemoryBudget {
-    bytes: Arc<Semaphore>,
-    shares: Arc<Shares>,
-    total: u64,
+    state: Arc<Mutex<State>>,
     patience: Duration,
 }
 
-/// What each access key may still take of its share. Of those who hold and want nothing nothing is kept.
-#[derive(Debug, Default)]
-struct Shares(Mutex<BTreeMap<Arc<str>, Weak<Semaphore>>>);
-
 /// Bytes that were reserved. They go back when it is dropped.
-#[derive(Debug)]
 pub struct Reservation {
-    _bytes: OwnedSemaphorePermit,
-    _share: OwnedSemaphorePermit,
+    state: Arc<Mutex<State>>,
+    id: u64,
+}
+
+impl core::fmt::Debug for Reservation {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        write!(f, "Reservation({})", self.id)
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        lock(&self.state).remove(self.id);
+    }
 }
 
 /// Nothing became free for as long as a request is kept waiting. Nothing happened yet: the client may try again.
@@ -42,92 +69,123 @@ pub struct OutOfMemory;
 /// for a request that is taken whole.
 pub const BUDGET_BYTES_MIN: u64 = 32 * MIB;
 
-/// The most: what the counter below can hand out in one piece.
-pub const BUDGET_BYTES_MAX: u64 = u32::MAX as u64;
+fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
-/// How much of a budget one access key may hold: all but a quarter, in which the largest single request of somebody else
-/// finds room as soon as the budget is larger than the least.
-const SHARE_OF_FOUR: u64 = 3;
-
-/// From so many keys on, those that hold nothing any more are forgotten.
-const SHARES_KEPT: usize = 1024;
-
-impl Shares {
-    /// The share of a key, whoever else uses it now.
-    fn of(&self, key: Arc<str>, bytes: u64) -> Arc<Semaphore> {
-        let mut shares = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(share) = shares.get(&key).and_then(Weak::upgrade) {
-            return share;
-        }
-        if shares.len() >= SHARES_KEPT {
-            shares.retain(|_, share| share.strong_count() > 0);
-        }
-        let share = Arc::new(Semaphore::new(bytes as usize));
-        shares.insert(key, Arc::downgrade(&share));
-        share
-    }
+/// A claim on behalf of the request that this task is handling.
+fn claim(bytes: u64) -> Claim {
+    let transfer = transfer::current();
+    let client = Client { key: authorship::author(), source: transfer.as_ref().and_then(|transfer| transfer.source()) };
+    Claim { client, bytes, transfer: transfer.as_ref().map(Arc::downgrade).unwrap_or_default() }
 }
 
 impl MemoryBudget {
-    /// A budget of so many bytes, within [`BUDGET_BYTES_MIN`] and [`BUDGET_BYTES_MAX`]. A request waits no longer than
-    /// `patience`.
+    /// A budget of so many bytes, at least [`BUDGET_BYTES_MIN`]. A request waits no longer than `patience`.
     pub fn new(total: u64, patience: Duration) -> Self {
-        let total = total.clamp(BUDGET_BYTES_MIN, BUDGET_BYTES_MAX);
-        Self { bytes: Arc::new(Semaphore::new(total as usize)), shares: Arc::default(), total, patience }
+        Self { state: Arc::new(Mutex::new(State::new(total.max(BUDGET_BYTES_MIN)))), patience }
     }
 
-    /// Reserves bytes, waiting behind those who came first. More than the whole budget, or than the share of whoever's request
-    /// this is, is cut down to it, or it would never be there.
+    /// Reserves bytes, waiting if necessary. More than the share of the request's key is cut down to that share, or it could never
+    /// be granted.
     pub async fn reserve(&self, bytes: u64) -> Result<Reservation, OutOfMemory> {
-        let of_one = self.of_one();
-        let wanted = u32::try_from(bytes.min(of_one)).expect("a budget is at most what a u32 counts");
-        // Requests without a signature, and what the server does by itself, share one share.
-        let share = self.shares.of(authorship::author().unwrap_or_default(), of_one);
-        if let Ok(share) = Arc::clone(&share).try_acquire_many_owned(wanted)
-            && let Ok(bytes) = Arc::clone(&self.bytes).try_acquire_many_owned(wanted)
-        {
-            return Ok(Reservation { _bytes: bytes, _share: share });
-        }
-        // First of the share: who waits for that stands in nobody else's way.
-        let waiting = async {
-            let share = share.acquire_many_owned(wanted).await.expect("the semaphore is never closed");
-            let bytes = Arc::clone(&self.bytes).acquire_many_owned(wanted).await;
-            Reservation { _bytes: bytes.expect("the semaphore is never closed"), _share: share }
+        let mut claim = claim(bytes);
+        let (reservation, granted) = {
+            let mut state = lock(&self.state);
+            claim.bytes = bytes.min(state.usage.share(&claim.client.key));
+            if state.is_available(&claim) {
+                return Ok(self.reservation(state.grant(claim)));
+            }
+            let (grant, granted) = oneshot::channel();
+            (self.reservation(state.enqueue(claim, grant)), granted)
         };
-        tokio::time::timeout(self.patience, waiting).await.map_err(|_| OutOfMemory)
+        match tokio::time::timeout(self.patience, granted).await {
+            Ok(Ok(())) => Ok(reservation),
+            Ok(Err(_)) | Err(_) => Err(OutOfMemory),
+        }
     }
 
     /// Reserves bytes for what only makes a request quicker: none unless half of the budget stays free for those who cannot do
     /// without. Never waits, so whoever holds memory already may ask as well.
     pub fn spare(&self, bytes: u64) -> Option<Reservation> {
-        let wanted = u32::try_from(bytes).ok()?;
-        let share = self.shares.of(authorship::author().unwrap_or_default(), self.of_one());
-        let _share = share.try_acquire_many_owned(wanted).ok()?;
-        let _bytes = Arc::clone(&self.bytes).try_acquire_many_owned(wanted).ok()?;
-        (self.free() >= self.total / 2).then_some(Reservation { _bytes, _share })
+        let claim = claim(bytes);
+        let mut state = lock(&self.state);
+        let available = state.is_available(&claim) && state.usage.free - bytes >= state.usage.total / 2;
+        available.then(|| self.reservation(state.grant(claim)))
     }
 
-    /// How much of it one access key may hold.
-    fn of_one(&self) -> u64 {
-        self.total / 4 * SHARE_OF_FOUR
+    fn reservation(&self, id: u64) -> Reservation {
+        Reservation { state: Arc::clone(&self.state), id }
+    }
+
+    /// Cancels requests whose memory other clients are waiting for, and returns their number. Called once per `interval`.
+    pub fn reclaim(&self, interval: Duration) -> u64 {
+        let victims = lock(&self.state).victims(interval, self.patience / 4);
+        victims.iter().for_each(|victim| victim.cancel());
+        victims.len() as u64
     }
 
     /// How much is free at the moment: a hint, for choosing a size.
     pub fn free(&self) -> u64 {
-        self.bytes.available_permits() as u64
+        lock(&self.state).usage.free
+    }
+
+    /// How much is reserved at the moment.
+    pub fn reserved(&self) -> u64 {
+        let usage = &lock(&self.state).usage;
+        usage.total - usage.free
     }
 
     /// A size between two bounds that leaves room for others: one of so many shares of what is free, in whole multiples
     /// of the smaller bound.
     pub fn share(&self, shares: u64, least: u64, most: u64) -> u64 {
-        let share = self.free() / shares;
+        let (key, usage) = (authorship::author(), &lock(&self.state).usage);
+        let free = if usage::is_anonymous(&key) { usage.free.min(usage.allowance(&key)) } else { usage.free };
+        let share = free / shares;
         (share - share % least).clamp(least, most)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
+
+    fn reserve_as(
+        budget: &MemoryBudget,
+        key: &'static str,
+        bytes: u64,
+    ) -> impl Future<Output = Result<Reservation, OutOfMemory>> {
+        authorship::of_request(async move {
+            authorship::sign(key);
+            budget.reserve(bytes).await
+        })
+    }
+
+    #[tokio::test]
+    async fn anonymous_requests_exceed_their_small_share_only_while_half_is_free() {
+        let budget = MemoryBudget::new(64 * MIB, Duration::from_secs(60));
+        let anonymous = || std::iter::from_fn(|| reserve_as(&budget, "", MIB).now_or_never()).collect::<Vec<_>>();
+        assert_eq!(anonymous().len(), 32);
+        let _held = reserve_as(&budget, "user", 40 * MIB).await.unwrap();
+        assert_eq!(anonymous().len(), 8);
+    }
+
+    #[tokio::test]
+    async fn the_key_that_holds_least_is_served_first() {
+        let budget = MemoryBudget::new(64 * MIB, Duration::from_secs(60));
+        let _held = (reserve_as(&budget, "a", 30 * MIB).await, reserve_as(&budget, "b", 30 * MIB).await);
+        let last = reserve_as(&budget, "b", 4 * MIB).await;
+        let mut earlier = Box::pin(reserve_as(&budget, "a", 4 * MIB));
+        let mut later = Box::pin(reserve_as(&budget, "c", 4 * MIB));
+        assert!((&mut earlier).now_or_never().is_none() && (&mut later).now_or_never().is_none());
+        drop(last);
+        let granted = later.now_or_never().unwrap().unwrap();
+        assert!((&mut earlier).now_or_never().is_none());
+        drop(granted);
+        earlier.now_or_never().unwrap().unwrap();
+    }
 
     #[tokio::test(start_paused = true)]
     async fn reservations_are_whole_and_come_back() {
@@ -192,13 +250,13 @@ mod tests {
         assert_eq!(budget.free(), 64 * MIB);
     }
 
-    #[test]
-    fn a_share_shrinks_as_the_budget_fills() {
+    #[tokio::test]
+    async fn a_share_shrinks_as_the_budget_fills() {
         let budget = MemoryBudget::new(256 * MIB, Duration::ZERO);
         assert_eq!(budget.share(8, MIB, 16 * MIB), 16 * MIB);
-        let _held = Arc::clone(&budget.bytes).try_acquire_many_owned(200 << 20).unwrap();
+        let _held = (reserve_as(&budget, "a", 100 * MIB).await, reserve_as(&budget, "b", 100 * MIB).await);
         assert_eq!(budget.share(8, MIB, 16 * MIB), 7 * MIB);
-        let _more = Arc::clone(&budget.bytes).try_acquire_many_owned(55 << 20).unwrap();
+        let _more = reserve_as(&budget, "c", 55 * MIB).await;
         assert_eq!(budget.share(8, MIB, 16 * MIB), MIB);
     }
 }

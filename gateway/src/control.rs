@@ -24,6 +24,7 @@ use sha2::{Digest as _, Sha256};
 use crate::access::Caller;
 use crate::answer;
 use crate::authority::facts::OF_CLIENTS;
+use crate::body::document::Document;
 use crate::body::{BodyFault, BodyWatch};
 use crate::bucket::url_encoding;
 use crate::names;
@@ -67,6 +68,7 @@ async fn answered(verified: &S3Service, request: S3Request<Body>) -> S3Result<S3
     let operation = operation(&method)?;
     if let Some(watch) = extensions.get::<Arc<BodyWatch>>() {
         watch.belongs_to(operation);
+        watch.buffer(Document { bytes_max: DOCUMENT_BYTES_MAX as u64, memory_per_byte: 2 });
     }
     extensions.insert(Caller { access_key: caller.access_key });
     let bucket = BucketTags { verified, bucket: bucket_of(&uri)?, headers: &headers, extensions };

@@ -16,6 +16,7 @@ use http::header::{
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use s3s::{Body, HttpResponse, S3Error, S3ErrorCode, S3Result, s3_error};
 
+use crate::authority::policy::matching::{BULK_BYTES_PER_STEP, Steps};
 use crate::fault::Fault;
 use crate::names;
 use crate::service::Service;
@@ -51,12 +52,17 @@ impl Asked {
         Some(Self { bucket, origin, method, headers: names.collect() })
     }
 
-    /// The first rule that allows it, and the origin as the answer names it.
+    /// The first rule that allows it, and the origin as the answer names it. Every requested header is compared with every pattern,
+    /// so that work has a step budget; once it is exhausted, no header is allowed.
     fn allowed_by<'r>(&self, rules: &'r [CorsRule]) -> Option<(&'r CorsRule, &str)> {
+        let mut steps = Steps::default();
         rules.iter().find_map(|rule| {
             let pattern = rule.origins.iter().find(|pattern| matches(pattern, &self.origin))?;
-            let header =
-                |name: &String| rule.headers.iter().any(|pattern| matches(&pattern.to_ascii_lowercase(), name));
+            let allowed: Vec<String> = rule.headers.iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
+            let header = |name: &String| {
+                let cost = |pattern: &String| 4 + pattern.len() / BULK_BYTES_PER_STEP;
+                steps.spend(4) && allowed.iter().any(|pattern| steps.spend(cost(pattern)) && matches(pattern, name))
+            };
             let fits = rule.methods.contains(&self.method) && self.headers.iter().all(header);
             fits.then_some((rule, if pattern == "*" { "*" } else { self.origin.as_str() }))
         })

@@ -25,8 +25,6 @@ pub mod parts;
 pub mod policy;
 pub mod signature;
 
-use std::time::Duration;
-
 use bytes::{Bytes, BytesMut};
 use cairn_core::units::PUT_BYTES_MAX;
 use http::header::HOST;
@@ -50,9 +48,6 @@ use crate::object::upload::LengthAtEnd;
 use crate::service::{self, Service};
 use crate::tags;
 
-/// How long a form may take until its file begins.
-const HEAD_PATIENCE: Duration = Duration::from_secs(60);
-
 /// Fields that are headers of the same name.
 const HEADERS: &[&str] =
     &["cache-control", "content-disposition", "content-encoding", "content-language", "content-type", "expires"];
@@ -66,8 +61,7 @@ pub async fn post(service: &Service, request: Request<Body>) -> S3Result<HttpRes
     let bucket = bucket_of(service, &head)?;
     let boundary = parts::boundary(&head.headers)?;
     let declared = declared_length(&head.headers).ok_or_else(|| s3_error!(MissingContentLength))?;
-    let begun = tokio::time::timeout(HEAD_PATIENCE, begin(&mut body, &boundary)).await;
-    let (form, rest) = begun.unwrap_or(Err(BodyFault::Idle(HEAD_PATIENCE).into()))?;
+    let (form, rest) = begin(&mut body, &boundary).await?;
     let key = key_of(&form)?;
     let (caller, range) = match authenticate(service, &form).await? {
         Some((caller, policy)) => {
@@ -118,13 +112,19 @@ fn bucket_of(service: &Service, head: &request::Parts) -> S3Result<String> {
 
 /// Reads until the file begins. What came with that of the file is given back.
 async fn begin(body: &mut Body, boundary: &str) -> S3Result<(Form, Bytes)> {
-    let mut begun = BytesMut::new();
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| BodyFault::classify(&*error))?;
-        let Ok(mut data) = frame.into_data() else { continue };
+    let (mut begun, mut parsed_bytes, mut ended) = (BytesMut::new(), 0, false);
+    while !ended {
+        let frame = body.frame().await.transpose().map_err(|error| BodyFault::classify(&*error))?;
+        ended = frame.is_none();
+        let mut data = frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
         // A frame may be longer than what is kept: the file may begin in it.
         let kept = data.split_to(data.len().min(HEAD_BYTES_MAX - begun.len()));
         begun.extend_from_slice(&kept);
+        // Each attempt parses from the start. Waiting until the input has doubled keeps the total linear for any size of frames.
+        if !ended && begun.len() < HEAD_BYTES_MAX.min(2 * parsed_bytes) {
+            continue;
+        }
+        parsed_bytes = begun.len();
         match parts::read(&begun, boundary)? {
             Progress::File(mut form) => {
                 form.expand()?;

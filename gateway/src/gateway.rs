@@ -20,7 +20,7 @@ use crate::admin::diagnostics::Diagnostics;
 use crate::admin::{AdminApi, AdminRoute, Users};
 use crate::auth::{AccessKeys, Authenticator};
 use crate::authority;
-use crate::budget::MemoryBudget;
+use crate::budget::{Budgets, MemoryBudget};
 use crate::digest::md5::together::Together;
 use crate::encryption::DataKeys;
 use crate::encryption::keys::MasterKeys;
@@ -33,7 +33,7 @@ use crate::object::packer::Packer;
 use crate::object::read::ObjectReader;
 use crate::request_id::RequestIds;
 use crate::seal::SecretSealer;
-use crate::server;
+use crate::server::{self, Limits};
 use crate::service::{RequestBody, Service};
 use crate::shortcut::Shortcut;
 use crate::signature_v4;
@@ -57,12 +57,18 @@ pub struct GatewayConfig {
     pub domains: Vec<String>,
     /// Whether signatures of version 2 are accepted, with which older clients sign addresses.
     pub signature_v2: bool,
-    /// The memory that writes may hold, and the memory that reads may hold.
+    /// The size of each memory budget: for writes, for reads and for parsing documents.
     pub memory_bytes_max: u64,
     /// The longest extent that an object is cut into, at most [`EXTENT_BYTES_MAX`].
     pub extent_bytes_max: u64,
     /// How long a request waits for memory before it is told to come back later.
     pub memory_patience: Duration,
+    /// The most client connections at a time.
+    pub connections_max: usize,
+    /// How long a connection may stay open without a request in progress.
+    pub idle_timeout: Duration,
+    /// How far a request or response body may fall behind the minimum transfer rate.
+    pub transfer_timeout: Duration,
     /// How long it goes on serving when it is told to stop, where somebody polls whether it is ready: until balancers have noticed.
     pub balancer_patience: Duration,
     /// How long running requests may take to finish then.
@@ -84,6 +90,9 @@ impl Default for GatewayConfig {
             memory_bytes_max: 256 * MIB,
             extent_bytes_max: EXTENT_BYTES_MAX,
             memory_patience: Duration::from_secs(20),
+            connections_max: 4096,
+            idle_timeout: Duration::from_secs(30),
+            transfer_timeout: Duration::from_secs(60),
             // Three questions or so of one that asks every second, and no more than whoever stops containers waits for as a rule.
             balancer_patience: Duration::from_secs(5),
             shutdown_grace: Duration::from_secs(20),
@@ -139,7 +148,7 @@ pub enum ConfigError {
 #[derive(Debug, Clone)]
 pub struct Gateway {
     service: Arc<Service>,
-    shutdown_grace: Duration,
+    limits: Limits,
     tls: Option<Arc<Tls>>,
 }
 
@@ -153,7 +162,7 @@ impl Gateway {
         let stripes = Arc::new(Stripes::new(client.clone(), drives, pool, reader.clone(), Arc::clone(&clock)));
         let budget = || MemoryBudget::new(config.memory_bytes_max, config.memory_patience);
         let owner = authority::cluster_owner(cluster);
-        let write_budget = budget();
+        let budgets = Arc::new(Budgets { read: budget(), write: budget(), parse: budget() });
         let hosts = Hosts::new(&config.domains);
         let core = Core {
             packer: Packer::start(Arc::clone(&stripes)),
@@ -161,10 +170,10 @@ impl Gateway {
                 client: client.clone(),
                 stripes: reader,
                 pool: stripes.pool.clone(),
-                budget: budget(),
+                budget: budgets.read.clone(),
             },
             stripes,
-            write_budget: write_budget.clone(),
+            write_budget: budgets.write.clone(),
             hashing,
             extent_bytes_max: config.extent_bytes_max.clamp(EXTENT_BYTES_MIN, EXTENT_BYTES_MAX),
             clock: Arc::clone(&clock),
@@ -176,14 +185,8 @@ impl Gateway {
         };
         let keys = Arc::new(AccessKeys::new(client.clone(), SecretSealer::new(&secret), Arc::clone(&clock)));
         let (front, s3_config) = (Front(Arc::new(core)), Arc::new(s3_config));
-        let access = Access {
-            cluster,
-            owner,
-            keys: Arc::clone(&keys),
-            client: client.clone(),
-            clock: Arc::clone(&clock),
-            memory: write_budget,
-        };
+        let access =
+            Access { cluster, owner, keys: Arc::clone(&keys), client: client.clone(), clock: Arc::clone(&clock) };
         let builder = || {
             let mut builder = S3ServiceBuilder::new(front.clone());
             builder.set_config(Arc::new(StaticConfigProvider::new(Arc::clone(&s3_config))));
@@ -217,14 +220,17 @@ impl Gateway {
             clock,
             hosts,
             traffic: Traffic::default(),
+            budgets,
         };
         let service = Arc::new(service);
-        Ok(Self { service, shutdown_grace: config.shutdown_grace, tls: config.tls })
+        let GatewayConfig { connections_max, idle_timeout, transfer_timeout, shutdown_grace, .. } = config;
+        let limits = Limits { connections_max, idle_timeout, transfer_timeout, shutdown_grace };
+        Ok(Self { service, limits, tls: config.tls })
     }
 
     /// Answers one request without a connection: for simulations.
     pub async fn answer<B: RequestBody>(&self, request: http::Request<B>) -> s3s::HttpResponse {
-        self.service.answer(request).await
+        self.service.answer(request, Arc::default()).await
     }
 
     /// What passed through it, counted.
@@ -270,7 +276,7 @@ impl Gateway {
             service.leaving.noticed().await;
         };
         let guarded = (Arc::clone(&self.service), self.tls.clone());
-        server::serve(listener, guarded, Box::pin(left), self.shutdown_grace)
+        server::serve(listener, guarded, Box::pin(left), self.limits)
     }
 }
 

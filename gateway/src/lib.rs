@@ -13,7 +13,7 @@
 //! wrong is a [`fault::Fault`], and becomes an S3 code in one place.
 //!
 //! - [`gateway`]: all of it put together, and what can be configured
-//! - [`server`], [`tls`], [`patience`], `turns`, [`leaving`], [`service`], `sent`, [`request_id`], [`answer`], [`cors`]: HTTP
+//! - [`server`], [`tls`], [`transfer`], [`throttle`], `turns`, [`leaving`], [`service`], `sent`, [`request_id`], [`answer`], [`cors`]: HTTP
 //! - [`entrance`], [`signature_v2`], [`signature_v4`], [`form`], [`mended`], [`query_string`]: what s3s must not see, or not as it was sent
 //! - [`shortcut`]: plain reads and writes, which s3s need not see
 //! - [`host`], [`auth`], [`seal`], [`access`], [`authority`]: which bucket, whose key, may it
@@ -59,7 +59,6 @@ pub mod multipart;
 pub mod names;
 pub mod object;
 pub mod outcome;
-pub mod patience;
 pub mod query_string;
 pub mod request_id;
 pub mod seal;
@@ -70,8 +69,10 @@ pub mod shortcut;
 pub mod signature_v2;
 pub mod signature_v4;
 pub mod tags;
+pub mod throttle;
 pub mod tls;
 pub mod traffic;
+pub mod transfer;
 mod turns;
 pub mod website;
 

@@ -146,6 +146,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_time_beyond_the_calendar_is_shown_as_its_end() {
+        assert_eq!(timestamp(WallTime(u64::MAX)), timestamp(WallTime::LATEST));
+        assert_eq!(crate::fault::http_date(WallTime(u64::MAX)), "Fri, 31 Dec 9999 23:59:59 GMT");
+    }
+
+    #[test]
     fn versions_are_named_or_null() {
         let id = VersionId { index: cairn_core::LogIndex(7), ordinal: 1 };
         assert_eq!(version(Some(&version_id(id, false))).unwrap(), VersionChoice::Exactly(id));

@@ -7,12 +7,14 @@
 //!                                                   +-> form -------------+
 //! ```
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::Clock;
 use cairn_metadata::{Client, authorship};
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, StatusCode, Version, header, request};
 use s3s::auth::S3Auth;
@@ -23,8 +25,10 @@ use crate::access::Caller;
 use crate::admin::diagnostics::{self, Diagnostics};
 use crate::answer::{self, Asked, Remembered};
 use crate::auth::{AccessKeys, Authenticator};
+use crate::body::document::MaybeDocument;
 use crate::body::{BodyWatch, WatchedBody};
 use crate::bucket::REGION_WITHOUT_NAME;
+use crate::budget::Budgets;
 use crate::cors;
 use crate::entrance::{self, Signed};
 use crate::form;
@@ -38,10 +42,8 @@ use crate::signature_v2::{Carried, with_query};
 use crate::signature_v4;
 use crate::signature_v4::usual::{self, Circumstances, Usual};
 use crate::traffic::{self, Answered, Traffic};
+use crate::transfer::{self, Transfer};
 use crate::website;
-
-/// How long a body may stand still.
-const BODY_IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// How long the question whether the server is ready may take.
 const READY_PATIENCE: Duration = Duration::from_secs(2);
@@ -73,6 +75,8 @@ pub struct Service {
     pub hosts: Hosts,
     /// Counts requests.
     pub traffic: Traffic,
+    /// The memory that requests may hold.
+    pub budgets: Arc<Budgets>,
     /// Whether it is about to end.
     pub leaving: Leaving,
 }
@@ -119,7 +123,7 @@ fn in_words(status: StatusCode, text: String) -> HttpResponse {
 
 impl Service {
     /// Answers one request, from a connection or from a simulation. Whatever happens, there is an answer.
-    pub fn answer<B: RequestBody>(&self, request: Request<B>) -> BoxFuture<'_, HttpResponse> {
+    pub fn answer<B: RequestBody>(&self, request: Request<B>, transfer: Arc<Transfer>) -> BoxFuture<'_, HttpResponse> {
         let (mut parts, incoming) = request.into_parts();
         host::name(&mut parts);
         let watch = Arc::new(BodyWatch::default());
@@ -127,31 +131,45 @@ impl Service {
         let body = if incoming.is_end_stream() {
             watch.end();
             // s3s sees that there is nothing to read; the watch judges an empty body all the same.
-            Body::http_body_unsync(WatchedBody::new(http_body_util::Empty::new(), Arc::clone(&watch), BODY_IDLE_MAX))
+            Body::http_body_unsync(WatchedBody::new(
+                http_body_util::Empty::new(),
+                Arc::clone(&watch),
+                Arc::clone(&transfer),
+            ))
         } else {
-            Body::http_body_unsync(WatchedBody::new(incoming, Arc::clone(&watch), BODY_IDLE_MAX))
+            let watched = WatchedBody::new(incoming, Arc::clone(&watch), Arc::clone(&transfer));
+            Body::http_body_unsync(MaybeDocument::Streaming(watched, Arc::clone(&self.budgets)))
         };
         // From here on nothing depends on where the body comes from, so it is compiled once and not for each caller.
-        self.answer_boxed(Request::from_parts(parts, body), watch)
+        self.answer_boxed(Request::from_parts(parts, body), watch, transfer)
     }
 
-    fn answer_boxed(&self, request: Request<Body>, watch: Arc<BodyWatch>) -> BoxFuture<'_, HttpResponse> {
+    fn answer_boxed(
+        &self,
+        request: Request<Body>,
+        watch: Arc<BodyWatch>,
+        transfer: Arc<Transfer>,
+    ) -> BoxFuture<'_, HttpResponse> {
         let id = self.ids.next();
-        Box::pin(request_id::answering(id, authorship::of_request(self.answer_watched(request, watch, id))))
+        let answering = request_id::answering(id, authorship::of_request(self.answer_watched(request, watch, id)));
+        Box::pin(transfer::scope(transfer, answering))
     }
 
-    async fn answer_watched(&self, request: Request<Body>, watch: Arc<BodyWatch>, id: RequestId) -> HttpResponse {
-        let begun = self.clock.elapsed();
-        let _under_way = self.traffic.begin();
-        let remembered = Remembered::of(&request);
-        let keeps_connections = request.version() < Version::HTTP_2;
+    /// Passes a request to its handler.
+    async fn route(&self, request: Request<Body>, watch: &BodyWatch) -> HttpResponse {
+        // The targets `host:port` and `*` are valid HTTP. Everything below assumes a path.
+        if !request.uri().path().starts_with('/') {
+            return answer::of_error(s3_error!(InvalidURI, "The request target must have a path."));
+        }
+        transfer::pace().await;
         let page = cors::Asked::of(self, request.method(), request.uri(), request.headers());
+        let preflight = *request.method() == Method::OPTIONS;
         let mut answered = match self.health(&request).await {
             Some(answer) => {
                 watch.belongs_to(traffic::HEALTH);
                 answer
             }
-            None if *request.method() == Method::OPTIONS => {
+            None if preflight => {
                 watch.belongs_to(traffic::PREFLIGHT);
                 Box::pin(cors::preflight(self, request.uri(), request.headers())).await.unwrap_or_else(answer::of_error)
             }
@@ -160,12 +178,27 @@ impl Service {
                     watch.belongs_to(traffic::WEBSITE);
                     Box::pin(website::serve(self, &bucket, &request.into_parts().0)).await
                 }
-                None => self.s3(request, &watch).await,
+                None => self.s3(request, watch).await,
             },
         };
-        if let Some(page) = page.filter(|_| remembered.method != Method::OPTIONS) {
+        if let Some(page) = page.filter(|_| !preflight) {
             Box::pin(cors::annotate(self, &page, &mut answered)).await;
         }
+        answered
+    }
+
+    async fn answer_watched(&self, request: Request<Body>, watch: Arc<BodyWatch>, id: RequestId) -> HttpResponse {
+        let begun = self.clock.elapsed();
+        let _under_way = self.traffic.begin();
+        let remembered = Remembered::of(&request);
+        let keeps_connections = request.version() < Version::HTTP_2;
+        // The panic hook has logged the message. Shared state is behind locks that tolerate poisoning.
+        let routed = AssertUnwindSafe(self.route(request, &watch)).catch_unwind().await;
+        let answered = routed.unwrap_or_else(|_| {
+            self.traffic.limits.panics.inc();
+            tracing::error!(operation = watch.operation().unwrap_or_default(), "a request handler panicked");
+            answer::of_error(s3_error!(InternalError))
+        });
         let asked = Asked { request: &remembered, hosts: &self.hosts, region: self.here(), id };
         let mut answered = answer::finish(answered, asked);
         if keeps_connections && (!watch.has_ended() || self.leaving.has_begun()) {

@@ -4,6 +4,8 @@
 //! Counting is approximate by nature: a client that goes away takes less than it was offered. What must be exact is in the
 //! ledger of the log.
 
+mod limits;
+
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -15,6 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::latency::Foreground;
+
+pub use self::limits::{LimitMetrics, Phase, Resource};
 
 /// A write of more bytes takes as long as its client, and says nothing of the server.
 const SMALL_WRITE_BYTES_MAX: u64 = 1 << 20;
@@ -57,6 +61,8 @@ pub struct Traffic {
     received_bytes: Counter,
     sent_bytes: Counter,
     foreground: Arc<Foreground>,
+    /// What the limits on clients have done.
+    pub limits: LimitMetrics,
 }
 
 impl Default for Traffic {
@@ -68,6 +74,7 @@ impl Default for Traffic {
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
             foreground: Arc::default(),
+            limits: LimitMetrics::default(),
         }
     }
 }
@@ -137,6 +144,7 @@ impl Traffic {
         registry.register("received_bytes", received, self.received_bytes.clone());
         let sent = "Bytes of the bodies of answers, as declared";
         registry.register("sent_bytes", sent, self.sent_bytes.clone());
+        self.limits.register(registry);
     }
 }
 

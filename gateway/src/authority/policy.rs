@@ -1,7 +1,8 @@
 //! Policies of buckets: read, judged, and asked.
 //!
 //! A policy fails closed. What is not understood as a whole is refused when it is put, so that no statement of a policy
-//! that stands is passed over; and what a condition asks for and nobody knows allows nothing, and denies.
+//! that stands is passed over; and what a condition asks for and nobody knows allows nothing, and denies. An
+//! evaluation that exceeds its [step budget](matching) denies as well.
 //!
 //! ```text
 //! statement: effect + principals + actions + resources + conditions; it speaks where all of them fit
@@ -9,11 +10,13 @@
 //! ```
 
 pub mod condition;
+pub mod matching;
 
 use s3s::{S3Error, S3ErrorCode, S3Result};
 use serde_json::{Map, Value};
 
 use self::condition::Condition;
+use self::matching::{Steps, fits};
 use super::facts::{self, Facts};
 use super::{Identity, is_user_id};
 use crate::names;
@@ -55,8 +58,8 @@ struct Patterns {
 }
 
 impl Patterns {
-    fn fit(&self, text: &str) -> bool {
-        self.patterns.iter().any(|pattern| fits(pattern, text)) != self.inverted
+    fn fit(&self, text: &str, steps: &mut Steps) -> bool {
+        self.patterns.iter().any(|pattern| fits(pattern, text, steps)) != self.inverted
     }
 }
 
@@ -82,31 +85,6 @@ pub fn malformed(message: &str) -> S3Error {
     let mut error = S3Error::with_message(S3ErrorCode::MalformedPolicy, message);
     error.set_status_code(http::StatusCode::BAD_REQUEST);
     error
-}
-
-/// Whether a text fits a pattern, in which `*` stands for any characters and `?` for one.
-pub fn fits(pattern: &str, text: &str) -> bool {
-    let (pattern, text): (Vec<char>, Vec<char>) = (pattern.chars().collect(), text.chars().collect());
-    let (mut at, mut read) = (0, 0);
-    // Where the last star stood, and how much of the text it stands for so far.
-    let mut star: Option<(usize, usize)> = None;
-    while read < text.len() {
-        match pattern.get(at) {
-            Some('*') => {
-                star = Some((at, read));
-                at += 1;
-            }
-            Some(&char) if char == '?' || char == text[read] => (at, read) = (at + 1, read + 1),
-            _ => match &mut star {
-                Some((begin, taken)) => {
-                    *taken += 1;
-                    (at, read) = (*begin + 1, *taken);
-                }
-                None => return false,
-            },
-        }
-    }
-    pattern[at..].iter().all(|char| *char == '*')
 }
 
 fn texts(value: &Value, what: &str) -> S3Result<Vec<String>> {
@@ -188,7 +166,7 @@ impl Statement {
         for resource in texts(&resource, "Resource")? {
             let pattern = if resource == "*" { Some("*") } else { resource.strip_prefix(ARN) };
             let pattern = pattern.ok_or_else(|| malformed("Policy has invalid resource"))?;
-            if !fits(pattern.split('/').next().unwrap_or_default(), bucket) {
+            if !fits(pattern.split('/').next().unwrap_or_default(), bucket, &mut Steps::default()) {
                 return Err(malformed("Policy has invalid resource"));
             }
             resources.patterns.push(pattern.to_owned());
@@ -210,11 +188,12 @@ impl Statement {
         self.principals.iter().any(is) != self.everyone_but
     }
 
-    fn speaks(&self, identity: &Identity, action: &str, resource: &str, facts: &Facts<'_>) -> bool {
+    /// `action` is in lower case.
+    fn speaks(&self, identity: &Identity, action: &str, resource: &str, facts: &Facts<'_>, steps: &mut Steps) -> bool {
         self.is_about(identity)
-            && self.actions.fit(&action.to_ascii_lowercase())
-            && self.resources.fit(resource)
-            && self.conditions.iter().all(|condition| condition.holds(facts).unwrap_or(!self.allows))
+            && self.actions.fit(action, steps)
+            && self.resources.fit(resource, steps)
+            && self.conditions.iter().all(|condition| condition.holds(facts, steps).unwrap_or(!self.allows))
     }
 }
 
@@ -224,6 +203,8 @@ impl Policy {
         if document.len() > POLICY_BYTES_MAX {
             return Err(malformed("Normalized policy document exceeds the maximum allowed size of 20480 bytes"));
         }
+        // Parsing a byte costs at least as much as two steps of matching.
+        crate::transfer::charge(2 * document.len());
         let document: Value = serde_json::from_str(document)
             .map_err(|_| malformed("Policies must be valid JSON and the first byte must be '{'"))?;
         let Value::Object(mut members) = document else {
@@ -250,17 +231,27 @@ impl Policy {
 
     /// What it says to a request. `action` is without `s3:`, `resource` the bucket, or the bucket, a slash and the key.
     pub fn effect(&self, identity: &Identity, action: &str, resource: &str, facts: &Facts<'_>) -> Effect {
-        let speaking = self.statements.iter().filter(|one| one.speaks(identity, action, resource, facts));
-        speaking.fold(Effect::Silent, |effect, one| match (effect, one.allows) {
-            (Effect::Deny, _) | (_, false) => Effect::Deny,
-            (_, true) => Effect::Allow,
-        })
+        let (action, mut steps, mut effect) = (action.to_ascii_lowercase(), Steps::default(), Effect::Silent);
+        for statement in &self.statements {
+            let speaks = statement.speaks(identity, &action, resource, facts, &mut steps);
+            if steps.is_exhausted() {
+                tracing::debug!(resource, "denied: evaluating the bucket policy exceeded its step budget");
+                return Effect::Deny;
+            }
+            match (speaks, statement.allows) {
+                (true, false) => return Effect::Deny,
+                (true, true) => effect = Effect::Allow,
+                (false, _) => {}
+            }
+        }
+        effect
     }
 
     /// Whether it might allow an action to somebody, whatever the resource and the conditions.
     pub fn may_allow(&self, identity: &Identity, action: &str) -> bool {
-        let action = action.to_ascii_lowercase();
-        self.statements.iter().any(|one| one.allows && one.is_about(identity) && one.actions.fit(&action))
+        let (action, mut steps) = (action.to_ascii_lowercase(), Steps::default());
+        let mut allowing = self.statements.iter().filter(|one| one.allows && one.is_about(identity));
+        allowing.any(|one| one.actions.fit(&action, &mut steps)) && !steps.is_exhausted()
     }
 
     /// Whether it allows anything to everybody, from wherever they come.

@@ -7,8 +7,6 @@ use http_body_util::{BodyExt, Full, StreamBody};
 
 use super::*;
 
-const IDLE: Duration = Duration::from_secs(30);
-
 fn promises(name: &'static str, value: &str) -> Promises {
     Promises::from_headers(&HeaderMap::from_iter([(http::HeaderName::from_static(name), value.parse().unwrap())]))
         .unwrap()
@@ -42,7 +40,7 @@ impl Body for Claims {
 #[tokio::test]
 async fn a_body_that_nobody_promised_anything_about_passes() {
     let watch = Arc::new(BodyWatch::default());
-    let body = WatchedBody::new(Full::new(Bytes::from_static(b"abc")), Arc::clone(&watch), IDLE);
+    let body = WatchedBody::new(Full::new(Bytes::from_static(b"abc")), Arc::clone(&watch), Arc::default());
     assert_eq!(read(body).await.unwrap(), "abc");
     assert_eq!(watch.fault(), None);
 }
@@ -52,7 +50,8 @@ async fn digests_of_a_short_body_are_judged_with_its_last_bytes() {
     for (body, right) in [("123456789", true), ("12345678x", false), ("", false)] {
         let watch = Arc::new(BodyWatch::default());
         watch.expect(promises("x-amz-checksum-crc32", "y/Q5Jg=="), None, 100);
-        let mut watched = WatchedBody::new(Full::new(Bytes::from_static(body.as_bytes())), Arc::clone(&watch), IDLE);
+        let mut watched =
+            WatchedBody::new(Full::new(Bytes::from_static(body.as_bytes())), Arc::clone(&watch), Arc::default());
         let first = watched.frame().await;
         assert_eq!(first.unwrap().is_ok(), right, "{body}");
         assert_eq!(watch.fault().is_none(), right);
@@ -63,7 +62,7 @@ async fn digests_of_a_short_body_are_judged_with_its_last_bytes() {
 async fn the_sha256_of_a_short_body_is_named_as_such() {
     let watch = Arc::new(BodyWatch::default());
     watch.expect(Promises::default(), Some([0; 32]), 100);
-    let body = WatchedBody::new(Full::new(Bytes::from_static(b"abc")), Arc::clone(&watch), IDLE);
+    let body = WatchedBody::new(Full::new(Bytes::from_static(b"abc")), Arc::clone(&watch), Arc::default());
     assert_eq!(read(body).await.unwrap_err(), BodyFault::Sha256);
     assert_eq!(S3Error::from(watch.fault().unwrap().clone()).code().as_str(), "XAmzContentSHA256Mismatch");
 }
@@ -76,7 +75,7 @@ async fn bytes_are_counted_against_the_declared_length() {
         (7, &["abc", "def"], Err(BodyFault::Incomplete)),
         (5, &["abc", "def"], Err(BodyFault::Overlong)),
     ] {
-        let body = WatchedBody::new(Claims { length, parts: parts(texts) }, Arc::default(), IDLE);
+        let body = WatchedBody::new(Claims { length, parts: parts(texts) }, Arc::default(), Arc::default());
         assert_eq!(read(body).await, expected);
     }
 }
@@ -85,24 +84,29 @@ async fn bytes_are_counted_against_the_declared_length() {
 async fn a_body_over_the_limit_is_refused_before_it_is_read() {
     let watch = Arc::new(BodyWatch::default());
     watch.expect(Promises::default(), None, 2);
-    let body = WatchedBody::new(Full::new(Bytes::from_static(b"abc")), watch, IDLE);
+    let body = WatchedBody::new(Full::new(Bytes::from_static(b"abc")), watch, Arc::default());
     assert_eq!(read(body).await.unwrap_err(), BodyFault::TooLarge);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_body_that_stands_still_is_given_up() {
+#[tokio::test]
+async fn a_pending_body_fails_when_its_transfer_is_cancelled() {
     let first = futures::stream::iter([Ok::<_, Infallible>(Frame::data(Bytes::from_static(b"abc")))]);
     let body = StreamBody::new(futures::StreamExt::chain(first, futures::stream::pending()));
     let watch = Arc::new(BodyWatch::default());
-    let body = WatchedBody::new(body, Arc::clone(&watch), IDLE);
-    assert_eq!(read(body).await.unwrap_err(), BodyFault::Idle(IDLE));
+    let transfer = Arc::new(Transfer::default());
+    let reading = tokio::spawn(read(WatchedBody::new(body, Arc::clone(&watch), Arc::clone(&transfer))));
+    while !transfer.is_waiting() {
+        tokio::task::yield_now().await;
+    }
+    transfer.cancel();
+    assert_eq!(reading.await.unwrap().unwrap_err(), BodyFault::TooSlow);
     assert_eq!(S3Error::from(watch.fault().unwrap().clone()).code().as_str(), "RequestTimeout");
 }
 
 #[test]
 fn faults_are_found_below_other_errors() {
-    let wrapped = UploadStreamError::Underlying(Box::new(BodyFault::Idle(IDLE)));
-    assert_eq!(BodyFault::classify(&wrapped), BodyFault::Idle(IDLE));
+    let wrapped = UploadStreamError::Underlying(Box::new(BodyFault::TooSlow));
+    assert_eq!(BodyFault::classify(&wrapped), BodyFault::TooSlow);
     let chunked = AwsChunkedStreamError::Underlying(Box::new(UploadStreamError::Sha256Mismatch));
     assert_eq!(BodyFault::classify(&chunked), BodyFault::Sha256);
     assert_eq!(BodyFault::classify(&AwsChunkedStreamError::SignatureMismatch), BodyFault::ChunkSignature);

@@ -34,6 +34,9 @@ const ID_CHARS_MAX: usize = 255;
 
 const DAY_MILLIS: u64 = 24 * 3600 * 1000;
 
+/// The longest period of a rule: about 2,700 years, so that every due date has a year of four digits.
+const DAYS_MAX: u32 = 1_000_000;
+
 /// Says which rules a bucket has.
 pub fn get(decision: &Decision) -> Result<GetBucketLifecycleConfigurationOutput, Fault> {
     let rules = rules(decision.view(), decision.bucket())?;
@@ -167,6 +170,11 @@ fn positive(number: i32, what: &str) -> S3Result<u32> {
     positive.ok_or_else(|| s3_error!(InvalidArgument, "{what} must be a positive integer"))
 }
 
+fn period(days: i32, what: &str) -> S3Result<u32> {
+    let days = Some(positive(days, what)?).filter(|days| *days <= DAYS_MAX);
+    days.ok_or_else(|| s3_error!(InvalidArgument, "{what} must not exceed {DAYS_MAX}"))
+}
+
 fn understood(rule: SentRule) -> S3Result<LifecycleRule> {
     let SentRule {
         abort_incomplete_multipart_upload,
@@ -230,11 +238,14 @@ fn judge(rule: &LifecycleRule) -> S3Result<()> {
 
 fn expiration_of(sent: LifecycleExpiration) -> S3Result<Expiration> {
     match (sent.days, sent.date, sent.expired_object_delete_marker) {
-        (Some(days), None, None) => Ok(Expiration::Days(positive(days, "'Days' for Expiration action")?)),
+        (Some(days), None, None) => Ok(Expiration::Days(period(days, "'Days' for Expiration action")?)),
         (None, Some(date), None) => {
             let date = time::OffsetDateTime::from(date).unix_timestamp_nanos() / 1_000_000;
             let date = u64::try_from(date).ok().filter(|date| date % DAY_MILLIS == 0);
             let date = date.ok_or_else(|| s3_error!(InvalidArgument, "'Date' must be at midnight GMT"))?;
+            if WallTime(date) > WallTime::LATEST {
+                return Err(s3_error!(InvalidArgument, "'Date' must be before the year 10000"));
+            }
             Ok(Expiration::Date(WallTime(date)))
         }
         (None, None, Some(true)) => Ok(Expiration::LoneMarkers),
@@ -250,14 +261,14 @@ fn noncurrent_of(sent: NoncurrentVersionExpiration) -> S3Result<NoncurrentExpira
     }
     let what = "'NoncurrentDays' for NoncurrentVersionExpiration action";
     Ok(NoncurrentExpiration {
-        days: noncurrent_days.map(|days| positive(days, what)).transpose()?,
+        days: noncurrent_days.map(|days| period(days, what)).transpose()?,
         kept: newer_noncurrent_versions.map(|kept| positive(kept, "'NewerNoncurrentVersions'")).transpose()?,
     })
 }
 
 fn abortion_of(sent: AbortIncompleteMultipartUpload) -> S3Result<u32> {
     let days = sent.days_after_initiation.ok_or_else(|| s3_error!(MalformedXML))?;
-    positive(days, "'DaysAfterInitiation' for AbortIncompleteMultipartUpload action")
+    period(days, "'DaysAfterInitiation' for AbortIncompleteMultipartUpload action")
 }
 
 fn filter_of(sent: LifecycleRuleFilter) -> S3Result<LifecycleFilter> {

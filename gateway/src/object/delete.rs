@@ -162,6 +162,9 @@ async fn authorize_each(
         if situation.policy().is_some() {
             // A policy is evaluated for each of up to a thousand keys; other requests must not wait for all of them.
             tokio::task::yield_now().await;
+            if !crate::transfer::pace_again().await {
+                return Err(Fault::Busy);
+            }
         }
         let Some(guard) = guard else {
             report.failed(&object, &s3_error!(AccessDenied));

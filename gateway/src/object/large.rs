@@ -5,7 +5,7 @@
 //!            hash n beside it, in order           |   at most two extents of a stream are in memory
 //!            code and sync n on its drives  <-----+
 //! ```
-//! An extent's memory is reserved whole before its first byte is read, and goes back when every position is durable. Up
+//! An extent's memory is reserved whole once its first 64 KiB have arrived, and goes back when every position is durable. Up
 //! to eight extents are committed together with the object; more go into a manifest whose pages are committed while the
 //! stream runs (invariant 13). Whatever ends the stream early ends the manifest.
 
@@ -73,6 +73,7 @@ pub async fn stream(core: &Core, upload: &mut Upload, to: &Destination) -> Resul
         {
             done.add(joined(flush).await?).await?;
         }
+        upload.arrival().await?;
         let length = budget.share(BUDGET_SHARES, EXTENT_BYTES_MIN, core.extent_bytes_max).min(upload.left());
         // The coded copy of an extent is slices of it, so its memory is its bytes and their parity. An encrypted one is there twice.
         let encrypted = if to.cipher.is_some() { length } else { 0 };

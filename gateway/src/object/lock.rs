@@ -85,7 +85,11 @@ pub fn of_headers(mode: Option<&str>, until: Option<Timestamp>, hold: Option<&st
 
 fn moment(time: Timestamp) -> S3Result<WallTime> {
     let millis = time::OffsetDateTime::from(time).unix_timestamp_nanos() / 1_000_000;
-    u64::try_from(millis).map(WallTime).map_err(|_| past())
+    let until = u64::try_from(millis).map(WallTime).map_err(|_| past())?;
+    if until > WallTime::LATEST {
+        return Err(s3_error!(InvalidArgument, "The retain until date must be before the year 10000."));
+    }
+    Ok(until)
 }
 
 fn past() -> S3Error {

@@ -118,6 +118,7 @@ async fn small(
     mut to: Destination,
     purpose: impl FnOnce(u64, Etag, Option<Checksum>) -> Purpose + Clone + Send + 'static,
 ) -> Result<Stored, Fault> {
+    upload.arrival().await?;
     let size = upload.left();
     // Where many extents share a stripe, chunks are gathered: the bytes are there twice for a moment, and encrypted besides.
     let copies = if to.cipher.is_some() { 2 } else { 1 };

@@ -1,10 +1,11 @@
 //! A body as it arrives: counted against its declared length, hashed, and in the end compared with what was promised.
 
-use std::time::Duration;
+use core::future::poll_fn;
+use core::task::Poll;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use cairn_core::Buffers;
-use cairn_core::units::{KIB, PUT_BYTES_MAX};
+use cairn_core::units::PUT_BYTES_MAX;
 use cairn_machine::rows::object::{Checksum, ChecksumKind, Etag};
 use futures::StreamExt;
 use http::{Extensions, HeaderMap};
@@ -14,12 +15,7 @@ use s3s::{TrailingHeaders, s3_error};
 use crate::body::BodyFault;
 use crate::digest::{Digests, Promises};
 use crate::fault::Fault;
-
-/// How many bytes a second a body must bring, on average over an extent.
-const RATE_MIN: u64 = 64 * KIB;
-
-/// How long a body may take beside what its length allows.
-const PATIENCE: Duration = Duration::from_secs(30);
+use crate::transfer::{self, UNRESERVED_BYTES};
 
 /// Says of a request, among its extensions, that nobody knows the length of its body before its end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,6 +30,8 @@ pub struct Upload {
     stream: StreamingBlob,
     /// What came with the last read and was not asked for yet.
     rest: Bytes,
+    /// The frame after `rest`, if [`Self::arrival`] has read one.
+    ahead: Bytes,
     /// Exactly, or at most where the end is not known.
     left: u64,
     length_at_end: bool,
@@ -75,13 +73,21 @@ impl Upload {
             return Err(BodyFault::TooLarge.into());
         }
         let promises = Promises::from_headers(headers)?;
-        Ok(Self { stream, rest: Bytes::new(), left, length_at_end: false, promises, trailers })
+        Ok(Self { stream, rest: Bytes::new(), ahead: Bytes::new(), left, length_at_end: false, promises, trailers })
     }
 
     /// A body that ends where its stream does, which knows how long it may be: nothing of it is told before.
     pub fn with_length_at_end(stream: StreamingBlob, at_end: LengthAtEnd, headers: &HeaderMap) -> Result<Self, Fault> {
         let (left, promises) = (at_end.bytes_max.min(PUT_BYTES_MAX), Promises::from_headers(headers)?);
-        Ok(Self { stream, rest: Bytes::new(), left, length_at_end: true, promises, trailers: None })
+        Ok(Self {
+            stream,
+            rest: Bytes::new(),
+            ahead: Bytes::new(),
+            left,
+            length_at_end: true,
+            promises,
+            trailers: None,
+        })
     }
 
     /// Has this checksum computed where the client named none.
@@ -100,20 +106,47 @@ impl Upload {
         &self.promises
     }
 
-    /// The next bytes, exactly so many, in one piece; fewer only where the length is known at the end, and this is it. Memory for them is reserved by whoever asks, so they must come at
-    /// [`RATE_MIN`] at least: a client that dawdles would keep others from writing.
+    /// Waits until the next [`UNRESERVED_BYTES`] have arrived, or all that is left. Called before memory is reserved, so that a
+    /// client that declares a length and sends little or nothing holds no reservation.
+    pub async fn arrival(&mut self) -> Result<(), Fault> {
+        let wanted = self.left.min(UNRESERVED_BYTES) as usize;
+        let transfer = transfer::current();
+        let received = || transfer.as_ref().map_or(0, |transfer| transfer.bytes());
+        let enough = received() + UNRESERVED_BYTES;
+        while self.rest.len() + self.ahead.len() < wanted {
+            if !self.ahead.is_empty() {
+                let mut joined = BytesMut::from(std::mem::take(&mut self.rest));
+                joined.extend_from_slice(&std::mem::take(&mut self.ahead));
+                self.rest = joined.freeze();
+            }
+            // s3s holds back a signed chunk until it is complete. The rest of a long chunk must arrive under a reservation.
+            let next = poll_fn(|cx| match self.stream.poll_next_unpin(cx) {
+                Poll::Pending if received() >= enough => Poll::Ready(Some(Ok(Bytes::new()))),
+                polled => polled,
+            });
+            match next.await {
+                Some(Ok(part)) if part.is_empty() && received() >= enough => break,
+                Some(Ok(part)) => self.ahead = part,
+                Some(Err(error)) => return Err(BodyFault::classify(&*error).into()),
+                None if self.length_at_end => break,
+                None => return Err(BodyFault::Incomplete.into()),
+            }
+        }
+        // From here on the request waits for the server, even if its body was last seen pending.
+        if let Some(transfer) = transfer {
+            transfer.set_waiting(false);
+        }
+        Ok(())
+    }
+
+    /// The next bytes, exactly so many, in one piece; fewer only where the length is known at the end, and this is it. The caller
+    /// reserves memory for them.
     pub async fn take(&mut self, wanted: u64) -> Result<Bytes, Fault> {
         self.take_showing(wanted, |_| ()).await
     }
 
     /// The same, and each piece is shown as it arrives, while it is near the core.
-    pub async fn take_showing(&mut self, wanted: u64, show: impl FnMut(&[u8])) -> Result<Bytes, Fault> {
-        let patience = PATIENCE + Duration::from_secs(wanted / RATE_MIN);
-        let taken = tokio::time::timeout(patience, self.gather(wanted, show)).await;
-        taken.unwrap_or(Err(BodyFault::Idle(patience).into()))
-    }
-
-    async fn gather(&mut self, wanted: u64, mut show: impl FnMut(&[u8])) -> Result<Bytes, Fault> {
+    pub async fn take_showing(&mut self, wanted: u64, mut show: impl FnMut(&[u8])) -> Result<Bytes, Fault> {
         assert!(wanted > 0 && wanted <= self.left, "nobody asks for more than was declared");
         let length = usize::try_from(wanted).expect("an extent fits in memory");
         let Some(first) = self.next().await? else {
@@ -149,8 +182,8 @@ impl Upload {
 
     /// Some more bytes, at least one; none at an end that was not known before.
     async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
-        if !self.rest.is_empty() {
-            return Ok(Some(std::mem::take(&mut self.rest)));
+        if let Some(part) = [&mut self.rest, &mut self.ahead].into_iter().find(|part| !part.is_empty()) {
+            return Ok(Some(std::mem::take(part)));
         }
         loop {
             match self.stream.next().await {
@@ -171,7 +204,7 @@ impl Upload {
     /// Makes sure that the body ends where it was said to.
     pub async fn end(mut self) -> Result<Promised, Fault> {
         assert_eq!(self.left, 0, "the end is looked for behind the last byte");
-        if !self.rest.is_empty() {
+        if !self.rest.is_empty() || !self.ahead.is_empty() {
             return Err(BodyFault::Overlong.into());
         }
         // The end must be asked for: signatures of the last chunk and of trailers are checked on the way to it.
@@ -206,6 +239,7 @@ mod tests {
         let mut hasher = BodyHasher::new(upload.promises());
         let mut text = String::new();
         while upload.left() > 0 {
+            upload.arrival().await?;
             let bytes = upload.take(upload.left().min(step)).await?;
             hasher.update(&bytes);
             text.push_str(std::str::from_utf8(&bytes).unwrap());
@@ -237,6 +271,7 @@ mod tests {
                 let mut upload = Upload::with_length_at_end(stream, at_end, &HeaderMap::new()).unwrap();
                 let mut text = Vec::new();
                 while upload.left() > 0 {
+                    upload.arrival().await.unwrap();
                     text.extend_from_slice(&upload.take(upload.left().min(step)).await.unwrap());
                 }
                 assert_eq!(text, b"123456789", "{most} in steps of {step}");
@@ -254,46 +289,6 @@ mod tests {
             let overlong = whole(parts, 5, 5).await.unwrap_err();
             assert!(matches!(overlong, Fault::Body(BodyFault::Overlong)), "{overlong}");
         }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_body_that_dawdles_is_given_up() {
-        // A byte every 50 seconds is never idle for long, and would hold its memory for years.
-        let drops = stream::unfold((), |()| async {
-            tokio::time::sleep(Duration::from_secs(50)).await;
-            Some((Ok::<_, io::Error>(Bytes::from_static(b"x")), ()))
-        });
-        let drops = sync_wrapper(drops);
-        let length = 4 * 1024 * 1024;
-        let mut upload = Upload::new(drops, Some(length), &HeaderMap::new(), None).unwrap();
-        let began = tokio::time::Instant::now();
-        let slow = upload.take(length as u64).await.unwrap_err();
-        assert!(matches!(slow, Fault::Body(BodyFault::Idle(_))), "{slow}");
-        assert_eq!(began.elapsed(), PATIENCE + Duration::from_secs(64));
-    }
-
-    /// A body must be shareable between threads; a channel is, whatever feeds it.
-    fn sync_wrapper(stream: impl futures::Stream<Item = io::Result<Bytes>> + Send + 'static) -> StreamingBlob {
-        let (sender, receiver) = tokio::sync::mpsc::channel(1);
-        tokio::spawn(async move {
-            let mut stream = std::pin::pin!(stream);
-            while let Some(part) = stream.next().await {
-                if sender.send(part).await.is_err() {
-                    return;
-                }
-            }
-        });
-        struct Received(tokio::sync::mpsc::Receiver<io::Result<Bytes>>);
-        impl futures::Stream for Received {
-            type Item = io::Result<Bytes>;
-            fn poll_next(
-                mut self: std::pin::Pin<&mut Self>,
-                cx: &mut std::task::Context<'_>,
-            ) -> std::task::Poll<Option<Self::Item>> {
-                self.0.poll_recv(cx)
-            }
-        }
-        StreamingBlob::wrap(Received(receiver))
     }
 
     #[test]

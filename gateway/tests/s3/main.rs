@@ -17,6 +17,7 @@ mod encryption;
 mod forms;
 mod keys;
 mod lifecycle;
+mod limits;
 mod locks;
 mod memory;
 mod multipart;

@@ -12,8 +12,12 @@ use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::{fits, malformed};
+use super::malformed;
+use super::matching::{BULK_BYTES_PER_STEP, Steps, fits};
 use crate::authority::facts::{self, Fact, Facts};
+
+/// The cost of the allocations that a lookup makes, and of those for each value that it finds.
+const LOOKUP_STEPS: usize = 16;
 
 /// How a fact is compared with a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -184,12 +188,21 @@ fn in_order(order: Order, a: f64, b: f64) -> bool {
     }
 }
 
-fn compare(comparison: Comparison, fact: &str, value: &str) -> bool {
+fn compare(comparison: Comparison, fact: &str, value: &str, steps: &mut Steps) -> bool {
+    let cost = match comparison {
+        Comparison::Like => 0,
+        Comparison::Equals | Comparison::Bool => value.len() / BULK_BYTES_PER_STEP,
+        // Both sides are parsed or converted.
+        _ => fact.len() + value.len(),
+    };
+    if !steps.spend(1 + cost) {
+        return false;
+    }
     let both = |read: fn(&str) -> Option<f64>| read(fact).zip(read(value));
     match comparison {
         Comparison::Equals => fact == value,
         Comparison::EqualsWithoutCase => fact.to_lowercase() == value.to_lowercase(),
-        Comparison::Like => fits(value, fact),
+        Comparison::Like => fits(value, fact, steps),
         Comparison::Number(order) => both(number).is_some_and(|(a, b)| in_order(order, a, b)),
         Comparison::Date(order) => both(moment).is_some_and(|(a, b)| in_order(order, a, b)),
         Comparison::Bool => fact.eq_ignore_ascii_case(value),
@@ -199,6 +212,19 @@ fn compare(comparison: Comparison, fact: &str, value: &str) -> bool {
     }
 }
 
+/// The cost of having looked up a fact: its values are copied, and a key of S3 may need the query or the tags to be parsed.
+fn lookup_steps(key: &str, facts: &Facts<'_>, fact: &Fact) -> usize {
+    let parsed = match key.get(..3).is_some_and(|space| space.eq_ignore_ascii_case("s3:")) {
+        true => facts.uri.query().map_or(0, str::len) + facts.headers.get("x-amz-tagging").map_or(0, |tags| tags.len()),
+        false => 0,
+    };
+    let copied = match fact {
+        Fact::Values(values) => values.iter().map(|value| LOOKUP_STEPS + value.len() / BULK_BYTES_PER_STEP).sum(),
+        Fact::Absent | Fact::Unknown => 0,
+    };
+    LOOKUP_STEPS + parsed / 2 + copied
+}
+
 impl Condition {
     /// What it asks for.
     pub fn key(&self) -> &str {
@@ -206,8 +232,12 @@ impl Condition {
     }
 
     /// Whether it holds; `None` where that is not known.
-    pub fn holds(&self, facts: &Facts<'_>) -> Option<bool> {
+    pub fn holds(&self, facts: &Facts<'_>, steps: &mut Steps) -> Option<bool> {
+        if steps.is_exhausted() {
+            return None;
+        }
         let fact = facts.get(&self.key);
+        steps.spend(lookup_steps(&self.key, facts, &fact));
         let Operator::Compares { comparison, negated, if_exists, quantifier } = self.operator else {
             let absent = match fact {
                 Fact::Absent => "true",
@@ -222,7 +252,9 @@ impl Condition {
             Fact::Absent => return Some(negated || if_exists || quantifier == Quantifier::All),
             Fact::Values(sent) => sent,
         };
-        let fits = |sent: &String| self.values.iter().any(|value| compare(comparison, sent, value)) != negated;
+        let fits = |sent: &String| {
+            !steps.is_exhausted() && self.values.iter().any(|value| compare(comparison, sent, value, steps)) != negated
+        };
         Some(match quantifier {
             Quantifier::Any => sent.iter().any(fits),
             Quantifier::All => sent.iter().all(fits),

@@ -195,6 +195,40 @@ fn patterns_have_stars_and_question_marks() {
         ("**a", "a", true),
         ("*a*a*a*a*a*b", &"a".repeat(200), false),
     ] {
-        assert_eq!(fits(pattern, text), expected, "{pattern} {text}");
+        assert_eq!(fits(pattern, text, &mut Steps::default()), expected, "{pattern} {text}");
     }
+}
+
+/// The effect, on a request with these `Referer` headers, of a statement that allows everything and one with this condition.
+fn effect_with_referers(effect: &str, operator: &str, values: &[String], referers: &[String]) -> Effect {
+    let conditional = serde_json::json!({
+        "Effect": effect, "Principal": "*", "Action": "*", "Resource": "*", "Condition": {operator: {"aws:Referer": values}}
+    });
+    let policy = policy(&format!("{ALLOW}, {conditional}")).unwrap();
+    let headers = referers.iter().map(|referer| (http::header::REFERER, referer.parse().unwrap())).collect();
+    let (uri, identity) = (Uri::from_static("/"), Identity::Anonymous);
+    policy.effect(&identity, "GetObject", "bucket/a", &facts(&uri, &headers, &identity))
+}
+
+#[test]
+fn an_evaluation_that_exceeds_the_step_budget_denies() {
+    let (many_values, long_referer) = (vec!["1".to_owned(); 4000], ["a".repeat(15_000)]);
+    for (operator, values, referers) in [
+        ("StringLike", &[format!("*{}b", "a".repeat(7000))][..], &long_referer[..]),
+        ("StringNotLike", &[format!("*{}b", "?".repeat(7000))], &long_referer),
+        ("StringEqualsIgnoreCase", &many_values, &long_referer),
+        ("NumericEquals", &many_values, &long_referer),
+        ("StringEquals", &many_values, &vec!["2".to_owned(); 500]),
+    ] {
+        for effect in ["Allow", "Deny"] {
+            assert_eq!(effect_with_referers(effect, operator, values, referers), Effect::Deny, "{effect} {operator}");
+        }
+    }
+}
+
+#[test]
+fn a_large_ordinary_policy_stays_within_the_step_budget() {
+    let sites: Vec<_> = (0..500).map(|number| format!("https://*.site{number}.example/*")).collect();
+    let referer = [format!("https://www.elsewhere.example/{}", "some/page/".repeat(100))];
+    assert_eq!(effect_with_referers("Deny", "StringLike", &sites, &referer), Effect::Allow);
 }

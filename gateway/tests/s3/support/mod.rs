@@ -61,6 +61,7 @@ struct Echo;
 #[async_trait::async_trait]
 impl AdminApi for Echo {
     async fn call(&self, method: &Method, path: &str, query: &str, body: Bytes) -> (StatusCode, Bytes) {
+        assert_ne!(path, "panic", "a test requested this panic");
         let text = format!(r#"{{"asked": "{method} {path}?{query}", "bytes": {}}}"#, body.len());
         (StatusCode::OK, text.into())
     }

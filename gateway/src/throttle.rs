@@ -1,0 +1,90 @@
+//! Keeps sources whose requests are expensive to authorize from filling the scheduler's queues.
+//!
+//! The step budget bounds one policy evaluation, but thousands of runnable evaluations would still delay every other task, Raft
+//! included, by their sum. A source that has recently made an expensive request therefore passes a gate that lets one request through
+//! at a time, after the other runnable tasks. On a server with spare CPU that costs one yield.
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use cairn_core::admission::Source;
+
+/// Sources are hashed into this many cells. A collision only sends another source through the gate.
+const CELLS: usize = 16_384;
+
+/// For how many rounds of the watchdog a source stays throttled: 30 seconds.
+const THROTTLED_ROUNDS: u64 = 120;
+
+/// The throttled sources of one listener.
+#[derive(Debug)]
+pub struct Throttle {
+    round: AtomicU64,
+    /// The round in which each cell stops being throttled.
+    until: Box<[AtomicU64]>,
+    hasher: RandomState,
+    gate: tokio::sync::Mutex<()>,
+}
+
+/// One source's view of a [`Throttle`].
+#[derive(Debug)]
+pub struct SourceThrottle {
+    throttle: Arc<Throttle>,
+    cell: usize,
+}
+
+impl Default for Throttle {
+    fn default() -> Self {
+        let until = (0..CELLS).map(|_| AtomicU64::new(0)).collect();
+        Self { round: AtomicU64::new(0), until, hasher: RandomState::new(), gate: tokio::sync::Mutex::new(()) }
+    }
+}
+
+impl Throttle {
+    /// Counts a round of the watchdog.
+    pub fn tick(&self) {
+        self.round.fetch_add(1, Relaxed);
+    }
+
+    /// The view of one source.
+    pub fn of(self: &Arc<Self>, source: Source) -> SourceThrottle {
+        SourceThrottle { throttle: Arc::clone(self), cell: self.hasher.hash_one(source) as usize % CELLS }
+    }
+}
+
+impl SourceThrottle {
+    /// Throttles the source from now on.
+    pub fn engage(&self) {
+        self.throttle.until[self.cell].store(self.throttle.round.load(Relaxed) + THROTTLED_ROUNDS, Relaxed);
+    }
+
+    /// Waits at the gate if the source is throttled.
+    pub async fn pass(&self) {
+        if self.throttle.until[self.cell].load(Relaxed) > self.throttle.round.load(Relaxed) {
+            let _gate = self.throttle.gate.lock().await;
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_recently_expensive_source_waits() {
+        let throttle = Arc::new(Throttle::default());
+        let source = |host| throttle.of(IpAddr::from([10, 0, 0, host]).into());
+        let expensive = source(0);
+        let other = (1..).map(source).find(|other| other.cell != expensive.cell).unwrap();
+        expensive.engage();
+        assert_eq!((expensive.pass().now_or_never(), other.pass().now_or_never()), (None, Some(())));
+        (0..THROTTLED_ROUNDS).for_each(|_| throttle.tick());
+        assert_eq!(expensive.pass().now_or_never(), Some(()));
+    }
+}

@@ -1,0 +1,104 @@
+//! Metrics of the limits on clients: evictions, rejections, timeouts and panics.
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+/// Counters that are distinguished by one label.
+type Labelled = Family<[(&'static str, &'static str); 1], Counter>;
+
+/// What the limits on clients have done, and how close they are.
+#[derive(Debug, Clone)]
+pub struct LimitMetrics {
+    /// Open connections.
+    pub connections: Gauge,
+    /// Reserved memory, over all budgets.
+    pub reserved_bytes: Gauge,
+    /// Panics while serving a client.
+    pub panics: Counter,
+    evictions: Labelled,
+    rejections: Labelled,
+    timeouts: Labelled,
+}
+
+/// What a client was evicted from or refused.
+#[derive(Debug, Clone, Copy)]
+pub enum Resource {
+    /// A connection slot.
+    Connection,
+    /// A slot for an HTTP/2 stream.
+    Stream,
+    /// Reserved memory.
+    Memory,
+}
+
+/// What the server was waiting for when a client timed out.
+#[derive(Debug, Clone, Copy)]
+pub enum Phase {
+    /// The next request, including its head and the TLS handshake.
+    Idle,
+    /// The request body.
+    RequestBody,
+    /// The client to read the response.
+    Response,
+}
+
+impl Resource {
+    fn label(self) -> [(&'static str, &'static str); 1] {
+        let name = match self {
+            Self::Connection => "connection",
+            Self::Stream => "stream",
+            Self::Memory => "memory",
+        };
+        [("resource", name)]
+    }
+}
+
+impl Default for LimitMetrics {
+    /// Every series exists from the start, so that a rate includes the first event.
+    fn default() -> Self {
+        let (connections, reserved_bytes, panics, evictions, rejections, timeouts) = Default::default();
+        let metrics = Self { connections, reserved_bytes, panics, evictions, rejections, timeouts };
+        let _series = (
+            [Resource::Connection, Resource::Stream, Resource::Memory].map(|resource| metrics.evictions(resource)),
+            [Resource::Connection, Resource::Stream].map(|resource| metrics.rejections(resource)),
+            [Phase::Idle, Phase::RequestBody, Phase::Response].map(|phase| metrics.timeouts(phase)),
+        );
+        metrics
+    }
+}
+
+impl LimitMetrics {
+    /// Connections or requests that were ended because another client needed the resource.
+    pub fn evictions(&self, resource: Resource) -> Counter {
+        self.evictions.get_or_create(&resource.label()).clone()
+    }
+
+    /// Newcomers that were refused.
+    pub fn rejections(&self, resource: Resource) -> Counter {
+        self.rejections.get_or_create(&resource.label()).clone()
+    }
+
+    /// Clients that were idle or too slow.
+    pub fn timeouts(&self, phase: Phase) -> Counter {
+        let name = match phase {
+            Phase::Idle => "idle",
+            Phase::RequestBody => "request_body",
+            Phase::Response => "response",
+        };
+        self.timeouts.get_or_create(&[("phase", name)]).clone()
+    }
+
+    pub(super) fn register(&self, registry: &mut Registry) {
+        registry.register("connections", "Open client connections", self.connections.clone());
+        registry.register("reserved_bytes", "Memory reserved by requests", self.reserved_bytes.clone());
+        registry.register("handler_panics", "Panics while serving a client; each is a bug", self.panics.clone());
+        let evictions = "Connections and requests ended because another client needed the resource";
+        registry.register("evictions", evictions, self.evictions.clone());
+        let rejections = "New connections and HTTP/2 streams refused at the limit";
+        registry.register("rejections", rejections, self.rejections.clone());
+        let timeouts = "Connections and requests ended because the client was idle or too slow";
+        registry.register("timeouts", timeouts, self.timeouts.clone());
+    }
+}

@@ -1,0 +1,64 @@
+//! Admission of connections and HTTP/2 streams at the limit.
+
+use cairn_gateway::GatewayConfig;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::hostile::{self, Http2};
+use super::{metric, requests_seen, small_budget, start, until, user, well_behaved, within};
+use crate::support::client::Http;
+
+const LIMIT: usize = 32;
+
+fn few_connections() -> GatewayConfig {
+    GatewayConfig { connections_max: LIMIT, ..small_budget() }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_newcomer_is_admitted_when_many_addresses_hold_every_connection() {
+    let server = start(few_connections()).await;
+    let head = hostile::head(server.http.ask("PUT", "/open/k").anonymous(), 1000);
+    let mut held = Vec::new();
+    for source in 0..4 * LIMIT {
+        held.push(hostile::send(&server, source, &head).await);
+    }
+    let newcomer = Http::new(server.address);
+    within("the newcomer is served", newcomer.get("/open/small")).await.ok();
+    assert!(metric(&server, "evictions_total{resource=\"connection\"}") >= 3 * LIMIT as u64);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_address_may_use_every_free_connection_but_displaces_no_other() {
+    let server = start(few_connections()).await;
+    let head = hostile::head(server.http.ask("PUT", "/open/k").anonymous(), 2);
+    let mut modest = hostile::send(&server, 0, &head).await;
+    let (before, mut held) = (requests_seen(&server), Vec::new());
+    for _ in 0..LIMIT - 8 {
+        held.push(hostile::send(&server, 1, &head).await);
+    }
+    until("all requests are in progress", || requests_seen(&server) >= before + held.len() as u64).await;
+    assert_eq!(metric(&server, "evictions_total") + metric(&server, "rejections_total"), 0);
+
+    for _ in 0..2 * LIMIT {
+        held.push(hostile::connect(&server, 1).await);
+    }
+    let turned_away = || metric(&server, "evictions_total") + metric(&server, "rejections_total");
+    until("the excess is closed", || turned_away() >= 2 * LIMIT as u64 - 8).await;
+    modest.write_all(b"ok").await.unwrap();
+    let mut status = [0; 12];
+    within("the other address is served", modest.read_exact(&mut status)).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn http2_streams_are_bounded_across_connections() {
+    let server = start(few_connections()).await;
+    let user = user(&server);
+    let mut connection = Http2::over(hostile::connect(&server, 0).await, 0).await.unwrap();
+    let _streams: Vec<_> = (0..3 * LIMIT).map(|_| connection.send(user.ask("GET", "/open/small"))).collect();
+    let excess = || {
+        metric(&server, "evictions_total{resource=\"stream\"}")
+            + metric(&server, "rejections_total{resource=\"stream\"}")
+    };
+    until("the excess streams are ended", || excess() >= 2 * LIMIT as u64 - 1).await;
+    well_behaved(&server.http, "honest").await;
+}

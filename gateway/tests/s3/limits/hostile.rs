@@ -1,0 +1,82 @@
+//! Clients that misbehave, each from a loopback address of its own choice.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::client::conn::http2::{Builder, SendRequest};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpSocket, TcpStream};
+
+use super::within;
+use crate::support::Server;
+use crate::support::client::Ask;
+
+/// Connects from the loopback address with this number, which is never 127.0.0.1. The receive buffer is small.
+pub async fn connect(server: &Server, source: usize) -> TcpStream {
+    let address = Ipv4Addr::new(127, 0, u8::try_from(source / 250).unwrap(), (source % 250) as u8 + 2);
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(4096).unwrap();
+    socket.bind(SocketAddr::from((address, 0))).unwrap();
+    within("a connection is established", socket.connect(server.address)).await.unwrap()
+}
+
+/// The HTTP/1 head of a request that declares a body of `length` bytes.
+pub fn head(request: Ask<'_>, length: usize) -> Vec<u8> {
+    let request = request.payload("UNSIGNED-PAYLOAD").header("content-length", &length.to_string());
+    let request = request.signed().0.body(()).unwrap();
+    let mut head = format!("{} {} HTTP/1.1\r\n", request.method(), request.uri().path_and_query().unwrap());
+    for (name, value) in request.headers() {
+        head += &format!("{name}: {}\r\n", value.to_str().unwrap());
+    }
+    (head + "\r\n").into_bytes()
+}
+
+/// Connects, sends these bytes, and reads nothing.
+pub async fn send(server: &Server, source: usize, bytes: &[u8]) -> TcpStream {
+    let mut stream = connect(server, source).await;
+    stream.write_all(bytes).await.unwrap();
+    stream
+}
+
+/// Sends one byte per `interval` until the server responds or closes the connection. Returns the start of the response.
+pub async fn drip(mut stream: TcpStream, interval: Duration) -> String {
+    let mut response = vec![0; 2048];
+    loop {
+        match tokio::time::timeout(interval, stream.read(&mut response)).await {
+            Ok(read) => return String::from_utf8_lossy(&response[..read.unwrap_or(0)]).into_owned(),
+            Err(_) if stream.write_all(b"a").await.is_ok() => {}
+            Err(_) => return String::new(),
+        }
+    }
+}
+
+/// Reads until the server closes or resets the connection.
+pub async fn read_until_closed(stream: &mut TcpStream) -> Vec<u8> {
+    let mut received = Vec::new();
+    if let Err(error) = within("the server closes the connection", stream.read_to_end(&mut received)).await {
+        assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
+    }
+    received
+}
+
+/// An HTTP/2 connection that answers pings and gives each stream a window of `window` bytes.
+#[derive(Clone)]
+pub struct Http2(pub SendRequest<Full<Bytes>>);
+
+impl Http2 {
+    pub async fn over(stream: TcpStream, window: u32) -> hyper::Result<Self> {
+        let mut builder = Builder::new(TokioExecutor::new());
+        let (sender, connection) = builder.initial_stream_window_size(window).handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(connection);
+        Ok(Self(sender))
+    }
+
+    /// Sends a request without a body. The stream stays open while the future or the response is kept.
+    pub fn send(&mut self, request: Ask<'_>) -> impl Future<Output = hyper::Result<http::Response<Incoming>>> + use<> {
+        self.0.send_request(request.signed().0.body(Full::default()).unwrap())
+    }
+}

@@ -1,0 +1,74 @@
+//! Memory is not reserved for bodies that have not arrived, and is taken back from stalled clients.
+
+use std::time::Duration;
+
+use cairn_gateway::GatewayConfig;
+use http_body_util::BodyExt;
+
+use super::hostile::{self, Http2};
+use super::{LARGE_BYTES, metric, requests_seen, small_budget, start, until, user, well_behaved, within};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bodies_that_have_not_arrived_reserve_no_memory() {
+    // A request that has to wait for memory fails, so eviction cannot hide a reservation.
+    let server = start(GatewayConfig { memory_patience: Duration::ZERO, ..small_budget() }).await;
+    let (user, before, mut held) = (user(&server), requests_seen(&server), Vec::new());
+    let requests = [("POST", "/open/k?uploadId=1", 3 << 20), ("PUT", "/open/k", 1 << 30), ("PUT", "/open/k", 1 << 20)];
+    for (method, target, length) in requests {
+        for _ in 0..10 {
+            for request in [user.ask(method, target), user.ask(method, target).anonymous()] {
+                held.push(hostile::send(&server, 0, &[hostile::head(request, length), vec![b' '; 100]].concat()).await);
+            }
+        }
+    }
+    until("all requests have arrived", || requests_seen(&server) >= before + held.len() as u64).await;
+    user.put("/open/mine", vec![7; 1 << 20]).await.ok();
+    server.http.put("/honest/k", vec![7; 1 << 20]).await.ok();
+    assert_eq!(metric(&server, "requests_under_way"), held.len() as u64, "none of them was refused for lack of memory");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_http2_downloads_do_not_block_other_readers() {
+    let server = start(small_budget()).await;
+    let (user, before, mut streams) = (user(&server), requests_seen(&server), Vec::new());
+    for anonymous in [true, false] {
+        let mut connection = Http2::over(hostile::connect(&server, 0).await, 0).await.unwrap();
+        for _ in 0..100 {
+            let request = user.ask("GET", "/open/large");
+            streams.push(connection.send(if anonymous { request.anonymous() } else { request }));
+        }
+    }
+    until("all requests have arrived", || requests_seen(&server) >= before + 200).await;
+    well_behaved(&server.http, "honest").await;
+    // The same key, and no key, from another address.
+    user.get("/open/large").await.ok();
+    user.ask("GET", "/open/large").anonymous().send().await.ok();
+    assert!(metric(&server, "evictions_total{resource=\"memory\"}") > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_uploads_do_not_block_the_same_key_at_another_address() {
+    let server = start(small_budget()).await;
+    let (user, before, mut held) = (user(&server), requests_seen(&server), Vec::new());
+    let begun = [hostile::head(user.ask("PUT", "/open/k"), 1 << 30), vec![0; 70_000]].concat();
+    for source in 0..60 {
+        held.push(hostile::send(&server, source % 3, &begun).await);
+    }
+    until("all requests have arrived", || requests_seen(&server) >= before + 60).await;
+    well_behaved(&user, "open").await;
+    assert!(metric(&server, "evictions_total{resource=\"memory\"}") > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_waits_for_its_own_memory_is_not_evicted() {
+    let server = start(GatewayConfig { memory_patience: Duration::from_secs(4), ..small_budget() }).await;
+    let user = user(&server);
+    let mut connection = Http2::over(hostile::connect(&server, 0).await, 65_535).await.unwrap();
+    let requests: Vec<_> = (0..40).map(|_| connection.send(user.ask("GET", "/open/large"))).collect();
+    let responses = within("all are answered", futures::future::try_join_all(requests)).await.unwrap();
+    let (served, refused): (Vec<_>, Vec<_>) = responses.into_iter().partition(|response| response.status() == 200);
+    assert!(!refused.is_empty(), "the budget was not exhausted");
+    assert_eq!(metric(&server, "evictions_total"), 0);
+    let first = served.into_iter().next().unwrap();
+    assert_eq!(first.into_body().collect().await.unwrap().to_bytes().len(), LARGE_BYTES);
+}

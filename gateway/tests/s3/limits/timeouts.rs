@@ -1,0 +1,86 @@
+//! Idle connections, slow request bodies and stalled responses end; slow but steady clients do not.
+
+use std::time::Duration;
+
+use cairn_gateway::GatewayConfig;
+use futures::future::join_all;
+use http_body_util::BodyExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::hostile::{self, Http2};
+use super::{LARGE_BYTES, metric, small_budget, start, until, within};
+
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+fn short_transfers() -> GatewayConfig {
+    GatewayConfig { transfer_timeout: TIMEOUT, idle_timeout: Duration::from_secs(600), ..small_budget() }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connections_without_a_request_are_closed() {
+    let server = start(GatewayConfig { idle_timeout: TIMEOUT, ..small_budget() }).await;
+    let mut silent = hostile::connect(&server, 0).await;
+    let mut kept_alive = hostile::send(&server, 0, b"GET /health/live HTTP/1.1\r\nhost: x\r\n\r\n").await;
+    let endless_head = hostile::send(&server, 0, b"GET /open/small HTTP/1.1\r\nx-long: ").await;
+    let mut http2 = Http2::over(hostile::connect(&server, 0).await, 65_535).await.unwrap();
+    assert_eq!(http2.send(server.http.ask("HEAD", "/open/small")).await.unwrap().status(), 200);
+
+    assert_eq!(within("the head times out", hostile::drip(endless_head, TIMEOUT / 10)).await, "");
+    assert!(hostile::read_until_closed(&mut silent).await.is_empty());
+    assert!(hostile::read_until_closed(&mut kept_alive).await.starts_with(b"HTTP/1.1 200"));
+    until("the HTTP/2 connection is closed", || http2.0.is_closed()).await;
+    assert!(metric(&server, "timeouts_total{phase=\"idle\"}") >= 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_kind_of_request_body_has_a_minimum_rate() {
+    let server = start(short_transfers()).await;
+    let http = &server.http;
+    let requests = [
+        http.ask("PUT", "/open/k"),
+        http.ask("PUT", "/open?tagging"),
+        http.ask("POST", "/open/k?uploadId=1"),
+        http.ask("POST", "/.cairn/v1/anything"),
+        http.ask("POST", "/open").header("content-type", "multipart/form-data; boundary=b").anonymous(),
+    ];
+    let dripping = requests.map(async |request| {
+        let stream = hostile::send(&server, 0, &hostile::head(request, 50_000)).await;
+        hostile::drip(stream, TIMEOUT / 10).await
+    });
+    for response in within("the bodies time out", join_all(dripping)).await {
+        assert!(response.starts_with("HTTP/1.1 400") && response.contains("RequestTimeout"), "{response}");
+    }
+    assert_eq!(metric(&server, "timeouts_total{phase=\"request_body\"}"), 5);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_steady_upload_may_take_longer_than_the_timeout() {
+    let server = start(short_transfers()).await;
+    let mut stream = hostile::send(&server, 0, &hostile::head(server.http.ask("PUT", "/open/k"), 40 * 4096)).await;
+    for _ in 0..40 {
+        tokio::time::sleep(TIMEOUT / 20).await;
+        stream.write_all(&[0; 4096]).await.unwrap();
+    }
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_response_that_is_not_read_is_ended() {
+    let server = start(short_transfers()).await;
+    let mut http1 = hostile::send(&server, 0, &hostile::head(server.http.ask("GET", "/open/large"), 0)).await;
+    let mut closed_window = Http2::over(hostile::connect(&server, 0).await, 0).await.unwrap();
+    let large = closed_window.send(server.http.ask("GET", "/open/large")).await.unwrap();
+    // With a window of one byte, the only frame of this response is handed to the connection and stays there.
+    let mut tiny_window = Http2::over(hostile::connect(&server, 0).await, 1).await.unwrap();
+    let _small = tiny_window.send(server.http.ask("GET", "/open/small")).await.unwrap();
+
+    until("the responses time out", || metric(&server, "timeouts_total{phase=\"response\"}") == 3).await;
+    assert!(hostile::read_until_closed(&mut http1).await.len() < LARGE_BYTES);
+    within("the stream is reset", large.into_body().collect()).await.unwrap_err();
+    until("the connection that holds the frame is closed", || tiny_window.0.is_closed()).await;
+    let other_stream = closed_window.send(server.http.ask("HEAD", "/open/small")).await;
+    assert_eq!(other_stream.unwrap().status(), 200, "resetting one stream leaves its connection open");
+    until("all memory is released", || metric(&server, "reserved_bytes") == 0).await;
+}

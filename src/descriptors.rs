@@ -1,0 +1,26 @@
+//! The limit on open files, and the part of it that clients may use.
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// Raises the soft limit, which is often 1,024, to the hard limit.
+pub fn raise_limit() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+        tracing::warn!(%error, "could not raise the limit on open files");
+    }
+}
+
+/// The most client connections, at most `wanted`. Half of the descriptors are kept for drives and other nodes: if clients could
+/// take them all, opening a file would fail and no newcomer could be accepted to displace a connection.
+pub fn connections_max(wanted: usize) -> usize {
+    let limit = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
+    let allowed = limit.map_or(wanted, |limit| wanted.min(limit / 2));
+    if allowed < wanted {
+        tracing::warn!(
+            allowed,
+            wanted,
+            "the limit on open files reduces the number of client connections; raise ulimit -n"
+        );
+    }
+    allowed
+}
