@@ -145,3 +145,34 @@ impl Capacity {
         (self.state != State::Normal).then(|| format!("to free space: {REMEDY}"))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::chunk_store::DriveHealth;
+    use cairn_core::units::{GIB, MIB};
+
+    use super::*;
+
+    #[test]
+    fn laptop_with_a_few_gib_free_is_not_nearly_full() {
+        let fullness = |total_bytes, available_bytes, allocated_bytes| {
+            let (writable, chunks, live_bytes, errors) = (Ok(()), 0, 0, 0);
+            DriveHealth { writable, chunks, live_bytes, allocated_bytes, available_bytes, total_bytes, errors }
+                .fullness()
+        };
+        assert_eq!(fullness(500 * GIB, 3 * GIB, 100 * MIB), Fullness::Normal);
+        assert_eq!(fullness(500 * GIB, 40 * GIB, 450 * GIB), Fullness::NearlyFull);
+        assert_eq!(fullness(500 * GIB, 60 * GIB, 430 * GIB), Fullness::Normal);
+        assert_eq!(fullness(500 * GIB, MIB, 0), Fullness::Full);
+        assert_eq!(fullness(0, 0, 0), Fullness::Normal, "a drive that does not answer is not full");
+    }
+
+    #[test]
+    fn nearly_full_is_only_a_warning() {
+        let state = State::NearlyFull;
+        let drive = DriveCapacity { id: String::new(), name: "/srv/a".into(), state, used_percent: 92, free_bytes: 0 };
+        let capacity = Capacity { state, drives: vec![drive], ..Capacity::default() };
+        assert!(capacity.headline("SAFE").starts_with("SAFE; WARNING: /srv/a is nearly full (92% used"));
+        assert!(!capacity.is_full() && capacity.remedy().is_some());
+    }
+}
