@@ -359,7 +359,7 @@ impl World {
                 let machine = self.some_machine();
                 let left = self.draw(|chance| chance.random_range(0..20 << 20));
                 // In half of the cases another program also takes whatever is freed. A full disk needs no restart afterwards.
-                let filled = left % 2 == 0;
+                let filled = left.is_multiple_of(2);
                 self.note(&format!("the disk of machine {} has {left} bytes left, filled: {filled}", machine.number));
                 machine.plan(FaultPlan { capacity_bytes: machine.used_bytes() + left, filled, ..FaultPlan::default() });
             }

@@ -108,7 +108,7 @@ where
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Streaming(body, _) => body.size_hint(),
-            Self::Receiving(_, hint) => hint.clone(),
+            Self::Receiving(_, hint) => *hint,
             Self::Done => SizeHint::with_exact(0),
         }
     }

@@ -111,5 +111,5 @@ async fn well_behaved(http: &Http, bucket: &str) {
     }
     document += "</CompleteMultipartUpload>";
     within("the upload is completed", http.ask("POST", &upload).body(document).send()).await.ok();
-    assert!(within("a GET is answered", http.get(&target)).await.ok().body == Bytes::from(parts.concat()));
+    assert!(within("a GET is answered", http.get(&target)).await.ok().body == parts.concat());
 }

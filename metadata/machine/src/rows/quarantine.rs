@@ -28,7 +28,7 @@ const COUNTER_SEQUENCE_BITS: u32 = 24;
 /// counter thus prove how much of the log its writer had seen. `None` if the session is too old for the bits.
 pub fn first_counter_after_renewal(registered: LogIndex, index: LogIndex) -> Option<u64> {
     let distance = index.0.saturating_sub(registered.0);
-    (distance < 1 << (63 - COUNTER_SEQUENCE_BITS)).then(|| distance << COUNTER_SEQUENCE_BITS)
+    (distance < 1 << (63 - COUNTER_SEQUENCE_BITS)).then_some(distance << COUNTER_SEQUENCE_BITS)
 }
 
 /// Why a chunk is quarantined.
