@@ -357,7 +357,7 @@ impl World {
             }
             Kind::FullDisk => {
                 let machine = self.some_machine();
-                let left = self.draw(|chance| chance.random_range(0..20 << 20));
+                let left: u64 = self.draw(|chance| chance.random_range(0..20 << 20));
                 // In half of the cases another program also takes whatever is freed. A full disk needs no restart afterwards.
                 let filled = left.is_multiple_of(2);
                 self.note(&format!("the disk of machine {} has {left} bytes left, filled: {filled}", machine.number));
