@@ -80,7 +80,7 @@ pub struct Question<'r> {
 #[derive(Debug)]
 pub enum Admitted {
     /// ListBuckets and CreateBucket, which concern no existing bucket.
-    Account(Identity),
+    Account(Principal),
     /// A GET or HEAD request.
     Read(Decision),
     /// Any other request.
@@ -147,19 +147,16 @@ impl Access {
         let (operation, received) = (shape.name, self.clock.wall());
         if demands::of(operation).is_some_and(|demand| demand.need == Need::Signature) {
             principal.identity.id().ok_or_else(|| s3_error!(AccessDenied))?;
-            return Ok(Admitted::Account(principal.identity));
+            return Ok(Admitted::Account(principal));
         }
         let path = (path.get_bucket_name().ok_or_else(|| s3_error!(AccessDenied))?, path.get_object_key());
         let facts = Facts::new(operation, uri, headers, &principal.identity, peer, received);
         // These writes read nothing that their guard does not cover, so a local view saves a round trip to the leader.
         let local = principal.identity.is_root() && matches!(operation, "PutObject" | "DeleteObject");
-        let decision = match local.then(|| Decision::make(self.cluster, self.client.read_stale(), path, &facts)) {
-            Some(Ok(decision)) => decision,
-            Some(Err(_)) | None => {
-                let view = self.client.read().await?;
-                principal.check_key(&view)?;
-                Decision::make(self.cluster, view, path, &facts)?
-            }
+        let decide = |view| principal.check_key(&view).and_then(|()| Decision::make(self.cluster, view, path, &facts));
+        let decision = match local.then(|| decide(self.client.read_stale()).ok()).flatten() {
+            Some(decision) => decision,
+            None => decide(self.client.read().await?)?,
         };
         if matches!(*method, Method::GET | Method::HEAD) {
             return Ok(Admitted::Read(decision));
@@ -201,7 +198,7 @@ impl S3Access for Access {
         };
         let (shape, admitted) = self.admit(access_key, question, watch.as_deref()).await?;
         match admitted {
-            Admitted::Account(identity) => drop(cx.extensions_mut().insert(identity)),
+            Admitted::Account(principal) => drop(cx.extensions_mut().insert(principal)),
             Admitted::Read(decision) => drop(cx.extensions_mut().insert(decision)),
             Admitted::Write(authorized) => drop(cx.extensions_mut().insert(authorized)),
         }

@@ -32,7 +32,7 @@ pub mod versioning;
 pub mod versions;
 pub mod website;
 
-use cairn_core::{BucketId, BucketName, LogIndex};
+use cairn_core::{BucketId, BucketName};
 use cairn_machine::operation::{Guard, Operation};
 use cairn_machine::rows::bucket::BucketRow;
 use cairn_machine::rows::config::{BucketConfig, Ownership};
@@ -46,6 +46,7 @@ use s3s::dto::{
 };
 use s3s::s3_error;
 
+use crate::authority::authorized::Principal;
 use crate::authority::decision::Decision;
 use crate::authority::situation::owner_of;
 use crate::authority::{Identity, is_user_id, lists};
@@ -75,9 +76,14 @@ impl Core {
 pub async fn create(
     core: &Core,
     input: CreateBucketInput,
-    identity: &Identity,
+    principal: &Principal,
     headers: &HeaderMap,
 ) -> Result<CreateBucketOutput, Fault> {
+    // The key may have been removed or replaced while the body arrived.
+    let view = core.stripes.client.read().await?;
+    principal.check_key(&view)?;
+    let (identity, decided_at) = (&principal.identity, view.index());
+    drop(view);
     let name = names::bucket(&input.bucket)?;
     let owner = identity.id().ok_or_else(|| s3_error!(AccessDenied))?.to_owned();
     if let Some(configuration) = &input.create_bucket_configuration {
@@ -103,7 +109,7 @@ pub async fn create(
     // What is asked for beside the bucket is not there where the bucket was there before.
     let plain = lock.is_none() && acl.is_none() && ownership.is_none() && tags.is_empty();
     let access_key = identity.access_key().map(str::to_owned);
-    let guard = Guard { decided_at: LogIndex(0), access_key, bucket: None, object: None };
+    let guard = Guard { decided_at, access_key, bucket: None, object: None };
     let operation = guard.protect(Operation::CreateBucket { name, owner: owner.clone(), lock, acl });
     let outcomes = core.stripes.client.propose(vec![operation]).await?;
     let id = match outcomes.into_iter().next().expect("each operation has one outcome") {

@@ -10,14 +10,14 @@ use http::StatusCode;
 use s3s::dto::*;
 use s3s::{S3, S3Request, S3Response, S3Result, s3_error};
 
-use crate::authority::Identity;
-use crate::authority::authorized::Authorized;
+use crate::authority::authorized::{Authorized, Principal};
 use crate::authority::decision::Decision;
 use crate::bucket::unconfigured::{self, methods};
 use crate::budget::MemoryBudget;
 use crate::digest::md5::together::Together;
 use crate::encryption::DataKeys;
 use crate::mended::Texts;
+use crate::object::in_flight::InFlight;
 use crate::object::packer::Packer;
 use crate::object::read::ObjectReader;
 use crate::{acl, bucket, multipart, object};
@@ -49,6 +49,8 @@ pub struct Core {
     pub lifecycle_day: Day,
     /// Seals and opens what objects are encrypted with.
     pub data_keys: DataKeys,
+    /// Large uploads in progress to buckets with a quota.
+    pub in_flight: InFlight,
 }
 
 /// The operations that are built. All others answer NotImplemented, before they get here.
@@ -75,16 +77,16 @@ fn authorized<T>(request: &mut S3Request<T>) -> S3Result<Authorized> {
 #[async_trait::async_trait]
 impl S3 for Front {
     async fn list_buckets(&self, mut request: S3Request<ListBucketsInput>) -> S3Result<S3Response<ListBucketsOutput>> {
-        let identity: Identity = take(&mut request)?;
-        ok(bucket::list(&self.0, request.input, &identity).await?)
+        let principal: Principal = take(&mut request)?;
+        ok(bucket::list(&self.0, request.input, &principal.identity).await?)
     }
 
     async fn create_bucket(
         &self,
         mut request: S3Request<CreateBucketInput>,
     ) -> S3Result<S3Response<CreateBucketOutput>> {
-        let identity: Identity = take(&mut request)?;
-        ok(bucket::create(&self.0, request.input, &identity, &request.headers).await?)
+        let principal: Principal = take(&mut request)?;
+        ok(bucket::create(&self.0, request.input, &principal, &request.headers).await?)
     }
 
     async fn head_bucket(&self, mut request: S3Request<HeadBucketInput>) -> S3Result<S3Response<HeadBucketOutput>> {

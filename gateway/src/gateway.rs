@@ -181,6 +181,7 @@ impl Gateway {
             owner: owner.clone(),
             region: config.region.clone(),
             lifecycle_day: config.lifecycle_day,
+            in_flight: Default::default(),
             data_keys: DataKeys::new(config.master_keys, Arc::clone(&entropy)),
         };
         let keys = Arc::new(AccessKeys::new(client.clone(), SecretSealer::new(&secret), Arc::clone(&clock)));

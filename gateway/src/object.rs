@@ -22,6 +22,7 @@ pub mod attributes;
 pub mod copy;
 pub mod delete;
 pub mod get;
+pub mod in_flight;
 pub mod inspect;
 pub mod large;
 pub mod lock;

@@ -11,8 +11,9 @@
 use std::sync::Arc;
 
 use cairn_machine::operation::NewContent;
+use cairn_machine::rows::bucket::BucketRow;
 use cairn_machine::rows::object::{Checksum, Etag};
-use cairn_machine::{Outcome, Refusal};
+use cairn_machine::{Outcome, Refusal, Row};
 use cairn_metadata::authorship::carried;
 
 use super::large;
@@ -45,6 +46,10 @@ impl Stored {
         }
     }
 }
+
+/// The length of a POST Object upload is an upper bound that includes the fields after the file. This much is not counted, so
+/// that a file of exactly the quota is accepted.
+const FORM_SLACK_BYTES: u64 = 64 * 1024;
 
 /// The outcome after which a request is authorized again and its commit is repeated.
 const STALE: Outcome = Outcome::Refused(Refusal::AuthorizationChanged);
@@ -150,6 +155,10 @@ async fn streamed(
     mut to: Destination,
     purpose: impl FnOnce(u64, Etag, Option<Checksum>) -> Purpose,
 ) -> Result<Stored, Fault> {
+    let quota = BucketRow::get(&core.stripes.client.read_stale(), &to.bucket)?.and_then(|row| row.quota?.bytes);
+    let declared = upload.left().saturating_sub(FORM_SLACK_BYTES);
+    let claim = quota.map(|quota| core.in_flight.claim(to.bucket, declared, quota));
+    let _claim = claim.transpose().map_err(Fault::of_refusal)?;
     let (mut streamed, digests) = large::stream(core, &mut upload, &to).await?;
     let (etag, checksum) = upload.finish(&digests).await?;
     let purpose = purpose(streamed.size, etag, checksum.clone());

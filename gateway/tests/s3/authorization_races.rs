@@ -11,6 +11,7 @@ use cairn_gateway::authority::{cluster_owner, user_id};
 use cairn_gateway::guard::operations;
 use cairn_machine::operation::{Conditions, NewContent, VersionChoice};
 use cairn_machine::rows::access_key::AccessKeyRow;
+use cairn_machine::rows::bucket::Quota;
 use cairn_machine::rows::config::{BucketConfig, ConfigKind};
 use cairn_machine::rows::upload::UploadId;
 use cairn_machine::{Operation, Outcome, Row};
@@ -157,6 +158,7 @@ enum Change {
     ObjectCreated,
     ObjectReplaced,
     KeyRevoked,
+    SecretReplaced,
     PolicyRemoved,
     /// The policy is replaced by one that still allows the request.
     PolicyRewritten,
@@ -173,7 +175,7 @@ enum Timing {
 impl Change {
     fn invalidates(self, case: Case) -> bool {
         match self {
-            Self::KeyRevoked => true,
+            Self::KeyRevoked | Self::SecretReplaced => true,
             Self::PolicyRewritten => false,
             // The initiator of an upload needs no permission for these.
             Self::PolicyRemoved if matches!(case.operation, "AbortMultipartUpload" | "ListParts") => false,
@@ -258,6 +260,9 @@ async fn prepare(server: &Server, name: &str, case: Case, change: Change) -> (St
             }]
         }
         Change::KeyRevoked => vec![Operation::RemoveAccessKey { id: OTHER_KEY.into() }],
+        Change::SecretReplaced => {
+            vec![Operation::PutAccessKey { id: OTHER_KEY.into(), sealed_secret: vec![1].into(), root: false }]
+        }
         Change::PolicyRemoved => vec![Operation::RemoveBucketConfig { id: bucket, kind: ConfigKind::Policy }],
         Change::PolicyRewritten => {
             vec![Operation::PutBucketConfig { id: bucket, config: BucketConfig::Policy(policy("second")) }]
@@ -337,7 +342,7 @@ async fn cross_all_operations_with(change: Change) {
             if !is_correct(case, change, timing, &response) {
                 failures.push(format!("{} {timing:?}: {} {:?}", case.operation, response.status, response.xml("Code")));
             }
-            if change == Change::KeyRevoked {
+            if matches!(change, Change::KeyRevoked | Change::SecretReplaced) {
                 let sealed_secret = access_key.sealed_secret.clone();
                 let restore = Operation::PutAccessKey { id: OTHER_KEY.into(), sealed_secret, root: false };
                 commit(server.metadata.clone(), vec![restore]).await;
@@ -377,6 +382,33 @@ async fn request_cannot_reach_object_replaced_later() {
 #[tokio::test]
 async fn request_does_not_commit_after_its_key_is_revoked() {
     cross_all_operations_with(Change::KeyRevoked).await;
+}
+
+#[tokio::test]
+async fn request_does_not_commit_after_its_secret_is_replaced() {
+    cross_all_operations_with(Change::SecretReplaced).await;
+}
+
+#[tokio::test]
+async fn unfinished_uploads_cannot_exceed_the_quota() {
+    const SIZE: usize = 2 << 20;
+    let server = Server::start().await;
+    let http = &server.http;
+    http.put("/bucket", "").await.ok();
+    let quota = Quota { bytes: Some(3 << 20), objects: None };
+    commit(server.metadata.clone(), vec![Operation::SetQuota(bucket_id(&server, "bucket"), quota)]).await;
+    let head = || {
+        let ask = http.ask("PUT", "/bucket/k").header("content-length", &SIZE.to_string());
+        ask.payload("UNSIGNED-PAYLOAD").signed().0
+    };
+    let (gateway, second) = (Arc::clone(&server.gateway), head());
+    let late = futures::stream::once(async move {
+        let never = futures::stream::pending::<Result<Frame<Bytes>, Infallible>>();
+        assert_eq!(gateway.answer(second.body(StreamBody::new(never)).unwrap()).await.status(), 403);
+        Ok::<_, Infallible>(Frame::data(Bytes::from(vec![0; SIZE])))
+    });
+    assert_eq!(server.gateway.answer(head().body(StreamBody::new(Box::pin(late))).unwrap()).await.status(), 200);
+    http.put("/bucket/k", vec![0; SIZE]).await.ok();
 }
 
 #[tokio::test]

@@ -245,7 +245,7 @@ fn every_row(on: &mut impl Examples) {
     on.row("session", &SessionId(5), session);
     on.row("slot", &(SessionId(5), 1023), SlotRow { number: 2047, outcomes: vec![1, 2, 3].into() });
     on.row("lease", &Lease::Repair, LeaseRow { holder: SessionId(5), since: LogIndex(6) });
-    let key_row = AccessKeyRow { sealed_secret: vec![9; 5].into(), root: true, created: WallTime(4) };
+    let key_row = AccessKeyRow { sealed_secret: vec![9; 5].into(), root: true, created: WallTime(4), replaced: None };
     on.row("access_key", &"AKIA".to_owned(), key_row);
     on.row("voter", &1, VoterRow { run_index: LogIndex(60), node: None });
     on.row("member", &61, VoterRow { run_index: LogIndex(0), node: Some(NodeId(10)) });

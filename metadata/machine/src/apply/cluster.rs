@@ -76,8 +76,11 @@ pub(crate) fn put_access_key<S: RowSource + ?Sized>(
     }
     let id = id.to_owned();
     let before = rows.get::<AccessKeyRow>(&id)?;
+    let replaced = before
+        .as_ref()
+        .and_then(|row| if row.sealed_secret == *sealed_secret { row.replaced } else { Some(context.index) });
     let (root, created) = before.map_or((root, context.time), |row| (row.root, row.created));
-    rows.put(&id, AccessKeyRow { sealed_secret: sealed_secret.clone(), root, created })?;
+    rows.put(&id, AccessKeyRow { sealed_secret: sealed_secret.clone(), root, created, replaced })?;
     Ok(Outcome::Done)
 }
 

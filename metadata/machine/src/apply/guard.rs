@@ -19,7 +19,7 @@ pub(crate) fn check<'o, S: RowSource + ?Sized>(
 
 fn holds<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, guard: &Guard) -> Result<bool, Stop> {
     if let Some(access_key) = &guard.access_key
-        && rows.get::<AccessKeyRow>(access_key)?.is_none()
+        && rows.get::<AccessKeyRow>(access_key)?.is_none_or(|key| key.replaced.is_some_and(|at| at > guard.decided_at))
     {
         return Ok(false);
     }

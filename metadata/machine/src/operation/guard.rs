@@ -13,7 +13,7 @@ pub struct Guard {
     /// The index of the rows from which the decision was made.
     #[n(0)]
     pub decided_at: LogIndex,
-    /// The access key that signed the request. It must still exist.
+    /// The access key that signed the request. It must still exist, with the secret that it had at `decided_at`.
     #[n(1)]
     pub access_key: Option<String>,
     /// The bucket. It must still exist, and its access configuration must not have changed after `decided_at`.

@@ -1,6 +1,6 @@
 //! Access keys. The machine never sees a secret: what stands here is sealed with the cluster's.
 
-use cairn_core::WallTime;
+use cairn_core::{LogIndex, WallTime};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
@@ -25,6 +25,9 @@ pub struct AccessKeyRow {
     /// When it was made.
     #[n(2)]
     pub created: WallTime,
+    /// The index at which its secret was last replaced.
+    #[n(3)]
+    pub replaced: Option<LogIndex>,
 }
 
 impl Row for AccessKeyRow {
