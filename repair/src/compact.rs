@@ -16,6 +16,9 @@
 //!   record and an entry of the index, however little it holds. What has been merged is no longer small, so nothing goes round.
 //!
 //! It waits for quiet: while anything is exposed, the drives have better things to do, and reading is dearer.
+//!
+//! While a drive is short of room, compaction is urgent: it runs whenever the rows or the free space have changed, takes the
+//! stripes with the least live data first, and may use the margin that other jobs leave to clients.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -24,14 +27,14 @@ use std::time::Duration;
 
 use cairn_core::stripe::LARGE_BLOCK_BYTES;
 use cairn_core::units::KIB;
-use cairn_core::{Clock, StripeId};
+use cairn_core::{Clock, LogIndex, StripeId};
 use cairn_erasure::{ChunkPlace, StripePlaces};
 use cairn_machine::rows::stripe::{StripeLiveRow, StripeRow};
 use cairn_machine::{Row, RowError, RowSource, Table};
-use cairn_placement::Stripes;
+use cairn_placement::{PlaceError, Stripes};
 use tokio_util::sync::CancellationToken;
 
-use crate::census::{scan_table, stripe_page};
+use crate::census::{drive_states, scan_table, stripe_page};
 use crate::config::RepairConfig;
 use crate::error::RepairError;
 use crate::execute::reshape;
@@ -40,6 +43,7 @@ use crate::lease;
 use crate::meter::Meter;
 use crate::pace::{Pace, Urgency};
 use crate::plan::{PLAN_RESHAPES_MAX, Reshape, batches};
+use crate::room::Room;
 
 /// A stripe of which one part in so many is dead is hollow.
 const DEAD_PART: u64 = 3;
@@ -49,6 +53,14 @@ const SMALL_BYTES_MAX: u64 = 512 * KIB;
 
 /// As many small ones make it worth writing one.
 const MERGED_MIN: usize = 16;
+
+/// After a pass that compacted nothing, the next urgent one waits this many times as long as it took.
+const FUTILE_REST_FACTOR: u32 = 10;
+
+/// A smaller change of the drives' free space is no reason for another pass.
+const FREE_GRAIN_BYTES: u64 = 256 * KIB;
+
+const NO_SPACE: &str = "too few drives have free space for the rewritten stripes";
 
 /// What a pass found. Bounded like any plan; the next pass goes on behind it.
 #[derive(Debug, Default)]
@@ -112,6 +124,21 @@ fn is_hollow(written: u64, living: u64) -> bool {
     written.saturating_sub(living) * DEAD_PART >= written
 }
 
+/// Takes the stripes that go into one new stripe when each drive has `space` bytes free. Together they use at most half of it,
+/// because the size is an estimate; a single stripe may use all of it.
+fn take_fitting(waiting: &mut Vec<Reshape>, space: u64) -> Vec<Reshape> {
+    let mut used = 0;
+    let fits = |stripe: &mut Reshape| {
+        let total = used + stripe.bytes.div_ceil(stripe.to.k() as u64);
+        let fits = total <= if used == 0 { space } else { space / 2 };
+        if fits {
+            used = total;
+        }
+        fits
+    };
+    waiting.extract_if(.., fits).collect()
+}
+
 /// What a task has that writes anew what is sound, and gives way to everything else.
 #[derive(Clone)]
 pub(crate) struct Rewriter {
@@ -126,9 +153,13 @@ pub(crate) struct Rewriter {
 impl Rewriter {
     /// Whether this daemon is to act, and nothing is more urgent.
     pub(crate) fn is_quiet(&self) -> Result<bool, RepairError> {
-        let redundancy = self.meter.redundancy();
-        let sound = redundancy.as_of_index.is_some() && self.meter.away().is_nothing();
-        Ok(sound && redundancy.stripes_to_reshape == 0 && lease::holds(&self.stripes.client)?)
+        Ok(self.meter.redundancy().stripes_to_reshape == 0 && self.leads_sound_data()?)
+    }
+
+    /// Whether this daemon is to act, and no chunk is missing or unreachable.
+    fn leads_sound_data(&self) -> Result<bool, RepairError> {
+        let sound = self.meter.redundancy().as_of_index.is_some() && self.meter.away().is_nothing();
+        Ok(sound && lease::holds(&self.stripes.client)?)
     }
 
     /// Waits until so many bytes may be written; whether to go on.
@@ -149,37 +180,88 @@ impl Rewriter {
 /// The task.
 pub(crate) struct Compaction(pub(crate) Rewriter);
 
+/// How a pass ended.
+#[derive(Default)]
+struct Passed {
+    /// Where the next look begins.
+    after: Option<StripeId>,
+    /// Whether stripes are left for lack of space.
+    lacks_space: bool,
+}
+
 impl Compaction {
-    /// Looks now and then, until told to stop.
+    /// Runs a pass at the regular interval, and promptly while drives are short of room, until told to stop.
     pub(crate) async fn run(self) {
-        let mut after = None;
-        loop {
-            if !self.0.rest(self.0.config.compact_interval).await {
-                return;
+        let Rewriter { config, clock, meter, .. } = &self.0;
+        let mut last = Passed::default();
+        let mut last_regular = clock.elapsed();
+        let (mut last_ended, mut rest) = (last_regular, Duration::ZERO);
+        // The state in which the last scan of all stripes began. Repeating it in the same state finds nothing new.
+        let mut scanned = None;
+        while self.0.rest(config.collect_interval.min(config.compact_interval)).await {
+            let began = clock.elapsed();
+            let regular = began.since(last_regular) >= config.compact_interval;
+            // Rows that cannot be read are reported by the regular pass.
+            let state = self.urgent_state(last.lacks_space).ok().flatten();
+            let has_news = state.is_some() && (state != scanned || last.after.is_some());
+            if !(regular || has_news && began.since(last_ended) >= rest) {
+                continue;
             }
-            match self.pass(after).await {
-                Ok(next) => after = next,
-                Err(error) => {
-                    tracing::warn!(error = &error as &dyn std::error::Error, "a compaction broke off");
-                    self.0.meter.failed(&error);
-                }
+            if last.after.is_none() {
+                scanned = state;
             }
-            // What it did not come to is found again by a later look.
-            self.0.meter.jobs().plan(JobKind::Compact, Amount::default(), self.0.clock.elapsed());
+            let compacted = meter.progress().stripes_compacted;
+            last = self.pass(last.after, regular, state.is_some()).await.unwrap_or_else(|error| {
+                tracing::warn!(error = &error as &dyn std::error::Error, "a compaction broke off");
+                meter.failed(&error);
+                Passed { after: last.after, lacks_space: false }
+            });
+            last_ended = clock.elapsed();
+            let gained = meter.progress().stripes_compacted > compacted;
+            rest = if gained { Duration::ZERO } else { last_ended.since(began) * FUTILE_REST_FACTOR };
+            if regular {
+                last_regular = last_ended;
+            }
+            if last.lacks_space {
+                meter.jobs().waits(JobKind::Compact, NO_SPACE.to_owned());
+            } else {
+                // What it did not come to is found again by a later look.
+                meter.jobs().plan(JobKind::Compact, Amount::default(), last_ended);
+            }
         }
     }
 
-    /// One look and what follows from it; where the next one begins.
-    async fn pass(&self, after: Option<StripeId>) -> Result<Option<StripeId>, RepairError> {
+    /// If compaction is urgent and may run: what its outcome depends on, the rows and the free space.
+    fn urgent_state(&self, lacked_space: bool) -> Result<Option<(LogIndex, u64)>, RepairError> {
+        if !self.may_run(true)? {
+            return Ok(None);
+        }
+        let (index, room) = (self.0.stripes.client.read_stale().index(), self.room()?);
+        Ok((lacked_space || room.is_short()).then(|| (index, room.free_bytes() / FREE_GRAIN_BYTES)))
+    }
+
+    /// An urgent pass does not wait for sound stripes to be recoded: recoding needs the space that compaction frees.
+    fn may_run(&self, urgent: bool) -> Result<bool, RepairError> {
+        Ok(!self.0.stop.is_cancelled() && if urgent { self.0.leads_sound_data()? } else { self.0.is_quiet()? })
+    }
+
+    fn room(&self) -> Result<Room, RowError> {
+        let states = drive_states(&self.0.stripes.client.read_stale())?;
+        Ok(Room::measure(states.into_iter().map(|(drive, row)| (drive, row.state)), &self.0.stripes.drives))
+    }
+
+    /// One look and what follows from it. Only a regular pass merges small stripes, which frees almost nothing.
+    async fn pass(&self, after: Option<StripeId>, regular: bool, urgent: bool) -> Result<Passed, RepairError> {
         let mut worth = Worth { after, ..Worth::default() };
-        while self.0.is_quiet()? && worth.look(&self.0.stripes.client.read_stale())? {
+        while self.may_run(urgent)? && worth.look(&self.0.stripes.client.read_stale())? {
             tokio::task::yield_now().await;
         }
         let Worth { hollow, mut small, after } = worth;
+        let mut passed = Passed { after, lacks_space: false };
         let mut dead = Vec::new();
         for stripe in hollow {
-            if !self.0.is_quiet()? || self.0.stop.is_cancelled() {
-                return Ok(after);
+            if !self.may_run(urgent)? {
+                return Ok(passed);
             }
             match self.written(&stripe).await {
                 Some(written) if is_hollow(written, stripe.bytes) => dead.push(stripe),
@@ -188,35 +270,52 @@ impl Compaction {
                 Some(_) | None => {}
             }
         }
+        if urgent {
+            dead.sort_by_key(|stripe| stripe.bytes * 100 / stripe.row.shape.data_bytes().max(1));
+        }
         small.sort_by_key(|stripe| stripe.stripe);
-        let merged = batches(small).into_iter().filter(|batch| batch.len() >= MERGED_MIN);
+        let merged = batches(small).into_iter().filter(|batch| regular && batch.len() >= MERGED_MIN);
         let planned: Vec<Vec<Reshape>> = batches(dead).into_iter().chain(merged).collect();
-        let (jobs, mut left) = (self.0.meter.jobs(), Amount::default());
+        let mut left = Amount::default();
         planned.iter().for_each(|batch| left.add(amount(batch)));
-        jobs.plan(JobKind::Compact, left, self.0.clock.elapsed());
-        for batch in planned {
-            if !self.0.is_quiet()? || self.0.stop.is_cancelled() {
-                return Ok(after);
+        self.0.meter.jobs().plan(JobKind::Compact, left, self.0.clock.elapsed());
+        for mut waiting in planned {
+            while let Some(first) = waiting.first() {
+                let space = if urgent { self.room()?.chunk_bytes_max(first.to.positions()) } else { u64::MAX };
+                let batch = take_fitting(&mut waiting, space);
+                if batch.is_empty() {
+                    passed.lacks_space = true;
+                    break;
+                }
+                if !self.may_run(urgent)? || !self.0.may_write(batch.iter().map(Reshape::peak_bytes).sum()).await {
+                    return Ok(passed);
+                }
+                match self.rewrite(&batch).await {
+                    Err(RepairError::Place(PlaceError::Full)) => return Ok(Passed { after, lacks_space: true }),
+                    other => other?,
+                }
             }
-            if !self.0.may_write(batch.iter().map(Reshape::peak_bytes).sum()).await {
-                return Ok(after);
-            }
-            let began = self.0.clock.elapsed();
-            let done = reshape::reshape(&self.0.stripes, &batch).await;
-            let read = amount(&batch);
-            jobs.did(JobKind::Compact, read, self.0.clock.elapsed());
+        }
+        Ok(passed)
+    }
+
+    /// Rewrites one batch, and rests after it.
+    async fn rewrite(&self, batch: &[Reshape]) -> Result<(), RepairError> {
+        let began = self.0.clock.elapsed();
+        let done = reshape::reshape(&self.0.stripes, batch).await;
+        if done.stripes > 0 || done.failures.is_empty() {
+            let read = amount(batch);
+            self.0.meter.jobs().did(JobKind::Compact, read, self.0.clock.elapsed());
             self.0.meter.update(|progress| {
                 progress.stripes_compacted += done.stripes;
                 progress.bytes_compacted += read.bytes.saturating_sub(done.bytes);
             });
-            if let Some(error) = done.failures.into_iter().next() {
-                return Err(error);
-            }
-            if !self.0.rest(self.0.clock.elapsed().since(began) * self.0.config.compact_rest_factor).await {
-                return Ok(after);
-            }
         }
-        Ok(after)
+        if let Some(error) = done.failures.into_iter().next() {
+            return Err(error);
+        }
+        self.0.rest(self.0.clock.elapsed().since(began) * self.0.config.compact_rest_factor).await;
+        Ok(())
     }
 
     /// How many bytes of extents were written into a stripe, by its table of contents.

@@ -34,7 +34,7 @@ pub struct RepairConfig {
     pub reshape_exposed_after: Duration,
     /// How long for all others; and how long the drives must have stood before data returns to the profile's geometry.
     pub reshape_rest_after: Duration,
-    /// How long between two looks for stripes that are mostly dead, or small.
+    /// How long between two looks for stripes that are mostly dead, or small. While a drive is short of room, `collect_interval` applies.
     pub compact_interval: Duration,
     /// How many times as long as a batch of those took it rests behind it: it never takes more than this share of the time.
     pub compact_rest_factor: u32,

@@ -5,6 +5,8 @@
 
 use cairn_core::chunk_store::DriveHealth;
 use cairn_core::units::{GIB, MIB};
+use cairn_core::{DriveId, Drives};
+use cairn_machine::rows::topology::DriveState;
 
 /// This fraction of each drive is left to clients, who need space while old chunks wait for garbage collection.
 const MARGIN_PART: u64 = 16;
@@ -18,4 +20,32 @@ const MARGIN_BYTES_MAX: u64 = 3 * GIB;
 pub fn spare_bytes(health: &DriveHealth) -> u64 {
     let margin = (health.total_bytes / MARGIN_PART).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX);
     health.available_bytes.saturating_sub(margin)
+}
+
+/// The space of the active drives that answer and take writes.
+pub(crate) struct Room(Vec<DriveHealth>);
+
+impl Room {
+    pub(crate) fn measure(states: impl Iterator<Item = (DriveId, DriveState)>, drives: &Drives) -> Self {
+        let active = states.filter(|(_, state)| *state == DriveState::Active);
+        let healths = active.filter_map(|(drive, _)| Some(drives.get(drive).ok()?.health()));
+        Self(healths.filter(|health| health.writable.is_ok() && health.total_bytes > 0).collect())
+    }
+
+    /// Whether a drive has nothing free beyond the margin.
+    pub(crate) fn is_short(&self) -> bool {
+        self.0.iter().any(|health| spare_bytes(health) == 0)
+    }
+
+    /// The largest chunk that this many drives have space for, including the margin.
+    pub(crate) fn chunk_bytes_max(&self, drives: usize) -> u64 {
+        let mut free: Vec<u64> = self.0.iter().map(|health| health.available_bytes).collect();
+        free.sort_unstable();
+        free.len().checked_sub(drives).and_then(|at| free.get(at).copied()).unwrap_or(0)
+    }
+
+    /// What all drives have free together.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.0.iter().fold(0, |sum, health| sum.saturating_add(health.available_bytes))
+    }
 }

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::census::drive_states;
 use crate::pace::Pace;
-use crate::room::spare_bytes;
+use crate::room::Room;
 
 /// What a pass goes by.
 #[derive(Debug, PartialEq, Eq)]
@@ -35,10 +35,7 @@ impl Wishes {
 
     /// Whether a drive that takes data has no more room than writers need soon.
     fn is_short_of_room(&self, drives: &Drives) -> bool {
-        let active = self.drives.iter().filter(|(_, state)| **state == DriveState::Active);
-        let mut healths = active.filter_map(|(drive, _)| Some(drives.get(*drive).ok()?.health()));
-        // Of one that does not answer nothing is known.
-        healths.any(|health| health.writable.is_ok() && health.total_bytes > 0 && spare_bytes(&health) == 0)
+        Room::measure(self.drives.iter().map(|(drive, state)| (*drive, *state)), drives).is_short()
     }
 }
 

@@ -1,18 +1,25 @@
 //! Disk use comes back after many small objects were deleted out of stripes that hold others, too.
 
+use std::ops::Range;
 use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_core::ChunkStore as _;
+use cairn_core::chunk_store::{ChunkStat, DriveHealth};
 use cairn_core::units::KIB;
-use cairn_erasure::testing::bytes_of;
+use cairn_core::{ChunkError, ChunkHead, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId};
+use cairn_erasure::testing::{MemoryDrive, bytes_of};
 use cairn_placement::Packing;
 use cairn_repair::compact::Worth;
+use cairn_repair::jobs::JobKind;
 use cairn_repair::plan::{Reshape, batches};
+use cairn_repair::{RepairConfig, RepairDaemon};
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::races::{MOMENTS, advance, reshape_all};
-use crate::world::{World, run};
+use crate::world::{Daemon, World, run};
 
 /// Deleted bytes come back after the next run of rows, which is cut when garbage is ten minutes old, and that happens to what
 /// was deleted, and then to the old stripes.
@@ -122,6 +129,81 @@ fn many_small_stripes_become_few() {
         let stripes = world.rows();
         tokio::time::sleep(Duration::from_secs(10 * 60)).await;
         assert_eq!(world.rows(), stripes, "nothing goes round");
+        daemon.daemon.stop().await;
+    });
+}
+
+/// A drive that reports this capacity. It takes more, and fails the test if a write finds it already overfull.
+#[derive(Debug)]
+struct Small(Arc<MemoryDrive>, Arc<AtomicU64>);
+
+impl ChunkStore for Small {
+    fn drive(&self) -> DriveId {
+        self.0.drive()
+    }
+
+    fn put(&self, chunk: ChunkRecord) -> BoxFuture<'_, Result<(), ChunkError>> {
+        assert!(self.health().available_bytes > 0, "a write to a full drive");
+        self.0.put(chunk)
+    }
+
+    fn get(&self, name: ChunkName, range: Range<u32>) -> BoxFuture<'_, Result<ChunkSlice, ChunkError>> {
+        self.0.get(name, range)
+    }
+
+    fn head(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHead>, ChunkError>> {
+        self.0.head(name)
+    }
+
+    fn read_back(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHead>, ChunkError>> {
+        self.0.read_back(name)
+    }
+
+    fn delete(&self, name: ChunkName) -> BoxFuture<'_, Result<bool, ChunkError>> {
+        self.0.delete(name)
+    }
+
+    fn list(&self, after: Option<ChunkName>, limit: usize) -> BoxFuture<'_, Result<Vec<ChunkStat>, ChunkError>> {
+        self.0.list(after, limit)
+    }
+
+    fn health(&self) -> DriveHealth {
+        let (health, total_bytes) = (self.0.health(), self.1.load(Ordering::Relaxed));
+        DriveHealth { available_bytes: total_bytes.saturating_sub(health.live_bytes), total_bytes, ..health }
+    }
+}
+
+#[test]
+fn full_drives_are_compacted_promptly_in_the_space_that_is_left() {
+    run(async |world| {
+        for stripe in 0..6 {
+            let names: Vec<String> = (0..8).map(|n| format!("{stripe}/{n}")).collect();
+            let named: Vec<(&str, u64)> = names.iter().map(|name| (name.as_str(), 100 * KIB)).collect();
+            world.put(Packing::Packed, &named).await;
+            for name in &names[..6] {
+                world.delete(name).await;
+            }
+        }
+        let before = held(world);
+        let capacity = Arc::new(AtomicU64::new(before / 6));
+        for drive in &world.drives.each {
+            world.drives.drives.remove(drive.drive());
+            world.drives.drives.insert(Arc::new(Small(drive.clone(), capacity.clone())));
+        }
+        let parts = world.parts().await;
+        let config = RepairConfig { compact_interval: 100 * PATIENCE, ..RepairConfig::for_dev() };
+        let daemon = Daemon { meter: parts.meter.clone(), daemon: RepairDaemon::start(parts, config) };
+        let waits = |world: &World| {
+            let jobs = daemon.meter.jobs().all(world.clock.elapsed());
+            jobs.iter().any(|job| job.kind == JobKind::Compact && job.waits.is_some())
+        };
+        world.until(&daemon, "compaction says that it waits", |world, _| waits(world)).await;
+        // Space for the live data of one stripe.
+        capacity.fetch_add(80 * KIB, Ordering::Relaxed);
+        until_held(world, before / 3).await;
+        assert!(!waits(world));
+        assert_eq!(daemon.meter.progress().failures, 0);
+        world.read_all().await;
         daemon.daemon.stop().await;
     });
 }
