@@ -34,6 +34,9 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// A reserve grows in steps of this size.
 const STEP_BYTES: u64 = 4 * MIB;
 
+/// How much too large a reserve may be on a drive that may be nearly full, so that it does not follow every small change.
+const SLACK_BYTES: u64 = 2 * STEP_BYTES;
+
 /// A drive is low on space below this. Chunks always leave more than this free.
 const LOW_BELOW_BYTES: u64 = 32 * MIB;
 
@@ -53,6 +56,12 @@ const DELAY_MAX: Duration = Duration::from_millis(500);
 /// rows. That is for the runs themselves, the tombstones and garbage rows of deleting everything, and a compaction's output.
 fn reserve_bytes(row_bytes: u64) -> u64 {
     (LOG_SHARE_BYTES + 8 * MIB).saturating_add(row_bytes.saturating_mul(3)).next_multiple_of(STEP_BYTES)
+}
+
+/// With less free space than this, a drive may be nearly full or full for object data: 10% of the filesystem or 16 MiB, plus the
+/// largest headroom that chunks leave (5% and 256 MiB).
+fn tight_below_bytes(total_bytes: u64) -> u64 {
+    total_bytes / 20 * 3 + (256 + 16) * MIB
 }
 
 /// How long an append of this many bytes waits when the log uses `log_bytes` of a reserve.
@@ -104,6 +113,8 @@ fn measure(reserve: &Reserve, target: u64) -> std::io::Result<Measured> {
     let mut space = reserve.resize(target, target.saturating_mul(3))?;
     if space.available_bytes < LOW_BELOW_BYTES {
         space = reserve.resize(target, target)?;
+    } else if space.available_bytes < tight_below_bytes(space.total_bytes) {
+        space = reserve.resize(target, target.saturating_add(SLACK_BYTES))?;
     }
     let usage = reserve.usage();
     let spare_bytes = space.available_bytes.saturating_add(usage.size_bytes).saturating_sub(target);
@@ -189,4 +200,27 @@ async fn report(node: &Node) -> Result<(), RowError> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_journal::Files;
+    use cairn_journal::files::faulty::{FaultPlan, FaultyFiles};
+
+    use super::*;
+
+    #[test]
+    fn an_oversized_reserve_shrinks_only_where_space_is_tight() {
+        for (capacity_mib, expected_mib) in [(113, 44), (300, 44), (1024, 80)] {
+            let disk = FaultyFiles::new(1, FaultPlan { capacity_bytes: capacity_mib * MIB, ..FaultPlan::default() });
+            disk.create_dir_all(Path::new("/drive")).unwrap();
+            let reserve = Reserve::load(disk.shared(), Path::new("/drive")).unwrap();
+            let size_mib_for = |target_mib: u64| {
+                measure(&reserve, target_mib * MIB).unwrap();
+                reserve.usage().size_bytes / MIB
+            };
+            assert_eq!(size_mib_for(80), 80);
+            assert_eq!([44, 40, 44, 40].map(size_mib_for), [expected_mib; 4], "on {capacity_mib} MiB");
+        }
+    }
 }
