@@ -102,6 +102,7 @@ pub fn status(status: &Status) -> String {
     let repair = &status.repair;
     let doing = match (repair.planned, repair.waiting_for_a_drive) {
         (0, 0) if repair.stripes_planned > 0 => format!("{} to code anew", counted(repair.stripes_planned, "stripe")),
+        (0, 0) if jobs::all_wait(&repair.jobs) => "waits".to_owned(),
         (0, 0) if jobs::under_way(&repair.jobs).next().is_some() => "moves data".to_owned(),
         (0, 0) if status.data.as_of_index.is_none() => "is waiting for the redundancy check".to_owned(),
         (0, 0) => "nothing to do".to_owned(),

@@ -83,6 +83,8 @@ pub struct Census {
     pub backlog: Backlog,
     /// Why stripes are less safe than promised.
     pub away: Away,
+    /// Why no stripe is recoded now, although some are to be.
+    pub recode_waits: Option<String>,
 }
 
 /// Where and how a census looks.
@@ -179,6 +181,7 @@ pub async fn take(rows: &(impl RowSource + Sync), scope: Scope<'_>) -> Result<Ce
     redundancy.drives_unlisted = holders.iter().filter(|(_, holder)| *holder == Holder::Silent).count() as u64;
     redundancy.quarantine.incomplete |= redundancy.drives_unlisted > 0 || garbage.is_partial();
     census.plan.order();
+    let any_due = !census.plan.reshapes.is_empty();
     if census.redundancy.drives_unlisted > 0 {
         // A drive that does not answer is back soon, or declared lost soon. What fits until then is not worth moving data.
         census.plan.reshapes.clear();
@@ -188,7 +191,22 @@ pub async fn take(rows: &(impl RowSource + Sync), scope: Scope<'_>) -> Result<Ce
     let room = fitting.map_or(0, |fitting| room(drives, fitting.usable()));
     let left = census.plan.keep_within(room);
     census.redundancy.stripes_needing_a_drive += left.iter().filter(|reshape| reshape.is_exposed()).count() as u64;
+    census.recode_waits = match (any_due, census.plan.reshapes.is_empty()) {
+        (false, _) => census.plan.reshape_due.map(recode_delay),
+        (true, false) => None,
+        (true, true) if left.is_empty() => Some("a drive does not answer".to_owned()),
+        (true, true) => Some("a drive has too little free space".to_owned()),
+    };
     Ok(census)
+}
+
+/// Explains the deliberate delay between a change of the drives and recoding.
+fn recode_delay(left: std::time::Duration) -> String {
+    let left = match left.as_secs() {
+        seconds @ 0..7200 => format!("{} min", seconds.div_ceil(60).max(1)),
+        seconds => format!("{} h", seconds.div_ceil(3600)),
+    };
+    format!("the set of drives changed recently; starts within {left} if it stays the same")
 }
 
 /// Notes how much lives in stripes that are to be re-encoded. There may be millions of them, so that is asked of those alone that a plan has

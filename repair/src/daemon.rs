@@ -306,6 +306,9 @@ impl Loop {
         }
         parts.meter.publish(redundancy, std::mem::take(&mut census.away));
         parts.meter.jobs().found(&census.backlog);
+        if let Some(why) = census.recode_waits.take() {
+            parts.meter.jobs().waits(JobKind::Recode, why);
+        }
         parts.meter.update(|progress| progress.passes += 1);
         let truncated = census.plan.truncated;
         let balanced = census.redundancy.drives_unlisted == 0 && census.is_balanced();

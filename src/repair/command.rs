@@ -74,6 +74,9 @@ pub fn show(repair: &Repair) -> String {
         line("Nothing to do");
         return text;
     }
+    if !repair.paused && jobs::all_wait(&repair.jobs) {
+        line("No data is being moved now: the jobs wait for the reasons below");
+    }
     line("");
     text.push_str(&table(&repair.jobs));
     text

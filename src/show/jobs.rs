@@ -9,6 +9,11 @@ pub fn under_way(jobs: &[Job]) -> impl Iterator<Item = &Job> {
     jobs.iter().filter(|job| job.chunks_left > 0 && job.kind != JobKind::Collect)
 }
 
+/// Whether there is work left and all of it waits.
+pub fn all_wait(jobs: &[Job]) -> bool {
+    under_way(jobs).next().is_some() && under_way(jobs).all(|job| job.waits.is_some())
+}
+
 /// One job in a line: `drain: 120 chunks left (1.2 GiB), 80.0 MiB/s, about 15 s`.
 pub fn sentence(job: &Job) -> String {
     let mut text =
@@ -79,6 +84,7 @@ mod tests {
         assert_eq!(sentence(&still), "drain: 120 chunks left (120.0 MiB)");
         let waiting = Job { waits: Some("no drive has room".to_owned()), ..job };
         assert_eq!(sentence(&waiting), "drain: 120 chunks left (120.0 MiB), waits: no drive has room");
+        assert!(all_wait(std::slice::from_ref(&waiting)) && !all_wait(&[waiting.clone(), still]) && !all_wait(&[]));
         assert_eq!(under_way(&[Job { chunks_left: 0, ..waiting }]).count(), 0);
     }
 

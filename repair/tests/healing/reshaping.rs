@@ -7,9 +7,10 @@ use cairn_core::DriveId;
 use cairn_erasure::testing::DriveFault;
 use cairn_machine::rows::topology::DriveState::{Active, Lost};
 use cairn_placement::Packing;
-use cairn_repair::{NodeStanding, Redundancy};
+use cairn_repair::jobs::JobKind;
+use cairn_repair::{NodeStanding, Redundancy, RepairConfig, RepairDaemon};
 
-use crate::world::{World, run};
+use crate::world::{Daemon, World, run};
 
 const AWAY: Option<DriveFault> = Some(DriveFault::Unavailable);
 
@@ -178,6 +179,22 @@ fn what_a_drive_held_before_it_was_lost_is_collected_when_it_is_back() {
             tokio::time::sleep(Duration::from_secs(10)).await;
         }
         world.read_all().await;
+        daemon.daemon.stop().await;
+    });
+}
+
+#[test]
+fn a_delayed_recode_says_what_it_waits_for() {
+    run(async |world| {
+        world.fault(&[6], AWAY);
+        world.put(Packing::Packed, &[("narrow", 90_000)]).await;
+        world.fault(&[6], None);
+        let parts = world.parts().await;
+        let daemon = Daemon { meter: parts.meter.clone(), daemon: RepairDaemon::start(parts, RepairConfig::default()) };
+        world.until(&daemon, "a stripe to recode", |_, found| found.stripes_to_reshape == 1).await;
+        let jobs = daemon.meter.jobs().all(world.clock.elapsed());
+        let waits = jobs.iter().find(|job| job.kind == JobKind::Recode).unwrap().waits.clone().unwrap();
+        assert!(waits.contains("starts within 24 h"), "{waits}");
         daemon.daemon.stop().await;
     });
 }
