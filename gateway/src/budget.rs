@@ -1,8 +1,8 @@
 //! Memory that requests may hold, counted before it is taken.
 //!
 //! A reservation is granted whole or waited for. No request waits here while it holds memory of the same budget (invariant 14): a
-//! stream hands its reservation to work that ends by itself, and only then requests the next one. Reading, writing and parsing have
-//! a budget each, so that none starves another.
+//! stream hands its reservation to work that ends by itself, and only then requests the next one. Reading, writing, parsing and
+//! buffered responses have a budget each, so that none starves another.
 //!
 //! - `usage`: the share of an access key, and the smaller one of all anonymous requests
 //! - `state`: waiting requests are served in order of how little their key holds, then their source address; those of one client in
@@ -27,12 +27,14 @@ use crate::transfer;
 /// The budgets of a gateway.
 #[derive(Debug)]
 pub struct Budgets {
-    /// For response bodies.
+    /// For object data in response bodies.
     pub read: MemoryBudget,
     /// For request bodies.
     pub write: MemoryBudget,
     /// For documents that have arrived, and what they are parsed into.
     pub parse: MemoryBudget,
+    /// For large responses that are built whole, such as listings.
+    pub reply: MemoryBudget,
 }
 
 /// A budget of bytes. Cheap to clone.
@@ -103,6 +105,14 @@ impl MemoryBudget {
             Ok(Ok(())) => Ok(reservation),
             Ok(Err(_)) | Err(_) => Err(OutOfMemory),
         }
+    }
+
+    /// Like [`Self::reserve`], but returns `None` instead of waiting.
+    pub fn try_reserve(&self, bytes: u64) -> Option<Reservation> {
+        let mut claim = claim(bytes);
+        let mut state = lock(&self.state);
+        claim.bytes = bytes.min(state.usage.share(&claim.client.key));
+        state.is_available(&claim).then(|| self.reservation(state.grant(claim)))
     }
 
     /// Reserves bytes for what only makes a request quicker: none unless half of the budget stays free for those who cannot do

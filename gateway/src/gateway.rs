@@ -57,7 +57,7 @@ pub struct GatewayConfig {
     pub domains: Vec<String>,
     /// Whether signatures of version 2 are accepted, with which older clients sign addresses.
     pub signature_v2: bool,
-    /// The size of each memory budget: for writes, for reads and for parsing documents.
+    /// The size of each memory budget: for writes, for reads, for parsing documents and for buffered responses.
     pub memory_bytes_max: u64,
     /// The longest extent that an object is cut into, at most [`EXTENT_BYTES_MAX`].
     pub extent_bytes_max: u64,
@@ -162,7 +162,7 @@ impl Gateway {
         let stripes = Arc::new(Stripes::new(client.clone(), drives, pool, reader.clone(), Arc::clone(&clock)));
         let budget = || MemoryBudget::new(config.memory_bytes_max, config.memory_patience);
         let owner = authority::cluster_owner(cluster);
-        let budgets = Arc::new(Budgets { read: budget(), write: budget(), parse: budget() });
+        let budgets = Arc::new(Budgets { read: budget(), write: budget(), parse: budget(), reply: budget() });
         let hosts = Hosts::new(&config.domains);
         let core = Core {
             packer: Packer::start(Arc::clone(&stripes)),

@@ -41,6 +41,7 @@ pub mod authority;
 pub mod body;
 pub mod bucket;
 pub mod budget;
+mod buffered;
 pub mod control;
 pub mod cors;
 pub mod digest;

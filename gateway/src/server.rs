@@ -127,13 +127,13 @@ pub fn serve(
 
 impl Server {
     async fn watchdog(&self) -> Infallible {
-        let (metrics, Budgets { read, write, parse }) = (&self.service.traffic.limits, &*self.service.budgets);
+        let (metrics, Budgets { read, write, parse, reply }) = (&self.service.traffic.limits, &*self.service.budgets);
         loop {
             tokio::time::sleep(WATCHDOG_INTERVAL).await;
             self.throttle.tick();
             let connections = self.connections.occupants();
             connections.iter().for_each(|connection| connection.sample(WATCHDOG_INTERVAL, &self.limits, metrics));
-            let budgets = [read, write, parse];
+            let budgets = [read, write, parse, reply];
             let evicted = budgets.iter().map(|budget| budget.reclaim(WATCHDOG_INTERVAL)).sum();
             metrics.evictions(Resource::Memory).inc_by(evicted);
             metrics.connections.set(connections.len() as i64);

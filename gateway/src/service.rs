@@ -28,9 +28,11 @@ use crate::auth::{AccessKeys, Authenticator};
 use crate::body::document::MaybeDocument;
 use crate::body::{BodyWatch, WatchedBody};
 use crate::bucket::REGION_WITHOUT_NAME;
-use crate::budget::Budgets;
+use crate::budget::{Budgets, OutOfMemory};
+use crate::buffered;
 use crate::cors;
 use crate::entrance::{self, Signed};
+use crate::fault::Fault;
 use crate::form;
 use crate::host::{self, Hosts};
 use crate::leaving::Leaving;
@@ -47,6 +49,9 @@ use crate::website;
 
 /// How long the question whether the server is ready may take.
 const READY_PATIENCE: Duration = Duration::from_secs(2);
+
+/// How often a GET is executed again for lack of memory. More than once only if its result keeps growing.
+const REPEATS_MAX: usize = 3;
 
 /// Answers requests.
 #[derive(Debug)]
@@ -155,21 +160,66 @@ impl Service {
         Box::pin(transfer::scope(transfer, answering))
     }
 
-    /// Passes a request to its handler.
-    async fn route(&self, request: Request<Body>, watch: &BodyWatch) -> HttpResponse {
+    /// The finished response to a request.
+    async fn respond(&self, request: Request<Body>, watch: &Arc<BodyWatch>, asked: Asked<'_>) -> HttpResponse {
+        let (head, body) = request.into_parts();
+        let account = |response| {
+            buffered::account(answer::finish(response, asked), &asked.request.method, watch, &self.budgets.reply, None)
+        };
         // The targets `host:port` and `*` are valid HTTP. Everything below assumes a path.
-        if !request.uri().path().starts_with('/') {
-            return answer::of_error(s3_error!(InvalidURI, "The request target must have a path."));
+        if !head.uri.path().starts_with('/') {
+            let error = answer::of_error(s3_error!(InvalidURI, "The request target must have a path."));
+            return account(error).expect("an error is always sent");
         }
         transfer::pace().await;
-        let page = cors::Asked::of(self, request.method(), request.uri(), request.headers());
-        let preflight = *request.method() == Method::OPTIONS;
-        let mut answered = match self.health(&request).await {
+        let page = cors::Asked::of(self, &head.method, &head.uri, &head.headers);
+        let page = page.filter(|_| head.method != Method::OPTIONS);
+        let repeatable = buffered::repeatable(&head, watch);
+        // Nothing may wait between building a response and accounting for it.
+        let accounted = account(self.route(Request::from_parts(head, body), watch).await);
+        let mut answered = match accounted {
+            Ok(answered) => answered,
+            Err(length) => match Box::pin(self.repeat(repeatable, length, watch, asked)).await {
+                Ok(answered) => answered,
+                Err(error) => account(answer::of_error(Fault::from(error).into())).expect("an error is always sent"),
+            },
+        };
+        if let Some(page) = page {
+            Box::pin(cors::annotate(self, &page, &mut answered)).await;
+        }
+        answered
+    }
+
+    /// Waits for the memory of a result of `length` bytes that had to be dropped, and executes its request again.
+    async fn repeat(
+        &self,
+        head: Option<Box<request::Parts>>,
+        mut length: u64,
+        watch: &Arc<BodyWatch>,
+        asked: Asked<'_>,
+    ) -> Result<HttpResponse, OutOfMemory> {
+        let (head, budget) = (head.ok_or(OutOfMemory)?, &self.budgets.reply);
+        for _ in 0..REPEATS_MAX {
+            // The result may have grown in the meantime.
+            let bytes = length + length / 8;
+            let memory = budget.reserve(bytes).await?;
+            let response = answer::finish(self.route(buffered::repeat(&head), watch).await, asked);
+            match buffered::account(response, &head.method, watch, budget, Some((bytes, memory))) {
+                Ok(response) => return Ok(response),
+                Err(grown) => length = grown,
+            }
+        }
+        Err(OutOfMemory)
+    }
+
+    /// Passes a request to its handler.
+    async fn route(&self, request: Request<Body>, watch: &BodyWatch) -> HttpResponse {
+        match self.health(&request).await {
             Some(answer) => {
                 watch.belongs_to(traffic::HEALTH);
                 answer
             }
-            None if preflight => {
+            None if *request.method() == Method::OPTIONS => {
                 watch.belongs_to(traffic::PREFLIGHT);
                 Box::pin(cors::preflight(self, request.uri(), request.headers())).await.unwrap_or_else(answer::of_error)
             }
@@ -180,11 +230,7 @@ impl Service {
                 }
                 None => self.s3(request, watch).await,
             },
-        };
-        if let Some(page) = page.filter(|_| !preflight) {
-            Box::pin(cors::annotate(self, &page, &mut answered)).await;
         }
-        answered
     }
 
     async fn answer_watched(&self, request: Request<Body>, watch: Arc<BodyWatch>, id: RequestId) -> HttpResponse {
@@ -192,15 +238,14 @@ impl Service {
         let _under_way = self.traffic.begin();
         let remembered = Remembered::of(&request);
         let keeps_connections = request.version() < Version::HTTP_2;
+        let asked = Asked { request: &remembered, hosts: &self.hosts, region: self.here(), id };
         // The panic hook has logged the message. Shared state is behind locks that tolerate poisoning.
-        let routed = AssertUnwindSafe(self.route(request, &watch)).catch_unwind().await;
-        let answered = routed.unwrap_or_else(|_| {
+        let routed = AssertUnwindSafe(self.respond(request, &watch, asked)).catch_unwind().await;
+        let mut answered = routed.unwrap_or_else(|_| {
             self.traffic.limits.panics.inc();
             tracing::error!(operation = watch.operation().unwrap_or_default(), "a request handler panicked");
-            answer::of_error(s3_error!(InternalError))
+            answer::finish(answer::of_error(s3_error!(InternalError)), asked)
         });
-        let asked = Asked { request: &remembered, hosts: &self.hosts, region: self.here(), id };
-        let mut answered = answer::finish(answered, asked);
         if keeps_connections && (!watch.has_ended() || self.leaving.has_begun()) {
             // The rest of the body stands before the next request, or there will be nobody to answer that. A client that is not told
             // would send it into a connection that is being closed.

@@ -4,7 +4,8 @@
 //! first 64 KiB: no reservation -> the rest: its length, from the write budget -> arrived: memory to parse it, from the parse budget
 //! ```
 //! A longer document holds its buffer while it waits for the parse budget. That cannot deadlock (invariant 14): the budgets are
-//! always taken in this order, and a holder of parse memory waits neither for memory nor for its client.
+//! always taken in this order, and a holder of parse memory waits for no memory. It waits for its client only while it sends a large
+//! result (see `buffered`), and can then be evicted.
 
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};

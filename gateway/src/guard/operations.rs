@@ -51,6 +51,8 @@ impl OperationShape {
     pub fn memory_of(&self, bytes: u64) -> u64 {
         match self.name {
             COMPLETE => COMPLETE_MEMORY_FACTOR * bytes,
+            // Includes the result, which escapes each key (up to six times its length) and adds an outcome to it.
+            "DeleteObjects" => 10 * bytes,
             _ => 2 * bytes,
         }
     }

@@ -72,3 +72,25 @@ async fn a_client_that_waits_for_its_own_memory_is_not_evicted() {
     let first = served.into_iter().next().unwrap();
     assert_eq!(first.into_body().collect().await.unwrap().to_bytes().len(), LARGE_BYTES);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_listings_are_bounded_and_do_not_block_other_clients() {
+    const KEYS: usize = 100;
+    let server = start(small_budget()).await;
+    let user = user(&server);
+    // Each key takes 5 kB in a listing, so 60 listings exceed the key's share of 24 MiB.
+    let targets: Vec<_> = (0..KEYS).map(|number| format!("/open/k{number}{}", "%26".repeat(1000))).collect();
+    for answer in futures::future::join_all(targets.iter().map(|target| user.put(target, ""))).await {
+        answer.ok();
+    }
+    let answered = metric(&server, "requests_total");
+    let mut connection = Http2::over(hostile::connect(&server, 0).await, 0).await.unwrap();
+    let _streams: Vec<_> = (0..60).map(|_| connection.send(user.ask("GET", "/open?prefix=k"))).collect();
+    until("the share is used up", || metric(&server, "reserved_bytes") > (24 << 20) - 600_000).await;
+    assert!(metric(&server, "requests_total") < answered + 60);
+    // Another key has room at once. The same key at another address waits for an eviction and is executed again.
+    for http in [&server.http, &user] {
+        assert_eq!(within("a listing is answered", http.get("/open?prefix=k")).await.ok().all("Key").len(), KEYS);
+    }
+    assert!(metric(&server, "evictions_total{resource=\"memory\"}") > 0);
+}
