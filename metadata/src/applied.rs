@@ -290,13 +290,13 @@ impl Applied {
         self.inner().low_space
     }
 
+    pub(crate) fn is_short_of_room(&self) -> bool {
+        self.short_of_room.load(Ordering::Relaxed) || self.is_low_on_space()
+    }
+
     fn garbage_age(&self) -> Duration {
         let usual = self.policy.garbage_age;
-        if self.short_of_room.load(Ordering::Relaxed) || self.is_low_on_space() {
-            usual.min(GARBAGE_AGE_SHORT)
-        } else {
-            usual
-        }
+        if self.is_short_of_room() { usual.min(GARBAGE_AGE_SHORT) } else { usual }
     }
 
     /// Waits until a cut is due.

@@ -122,6 +122,11 @@ impl Client {
         self.inner.node.applied.be_short_of_room(short);
     }
 
+    /// Whether any drive of the cluster is short of room or full, so that garbage collection is urgent.
+    pub fn is_short_of_room(&self) -> bool {
+        self.inner.node.applied.is_short_of_room() || self.is_full()
+    }
+
     /// Whether a node's metadata drives were full a moment ago. The state machine decides; this lets a gateway refuse a write
     /// before it reads the body.
     pub fn is_full(&self) -> bool {

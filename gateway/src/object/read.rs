@@ -1,9 +1,12 @@
 //! The bytes of a version, from the places that its rows name.
 //!
 //! Short reads are answered whole. Long ones are a task that reads ahead of the client by one step and no more, in steps
-//! whose memory is reserved before the first one. Places are looked up page by page. The view is held for as long as
-//! bytes are read from it: nothing that it names is collected meanwhile. Where a drive is away, what is read for the sake of a lost
-//! chunk is kept until its own turn comes, if there is memory to spare.
+//! whose memory is reserved before the first one. Places are looked up page by page. Where a drive is away, what is read for
+//! the sake of a lost chunk is kept until its own turn comes, if there is memory to spare.
+//!
+//! A read always holds a view that references its content, so none of its chunks is collected (invariant 7). A view also holds back
+//! the collection of all later garbage, so a long read regularly moves to a fresh one. If its content has been deleted, it keeps the
+//! old view, and is ended if drives are short of room.
 //!
 //! What is encrypted is decrypted last, behind every check: drives, repair and hedged reads know nothing of it.
 //!
@@ -19,15 +22,18 @@ use bytes::{Bytes, BytesMut};
 use cairn_core::units::KIB;
 use cairn_core::{Buffers, DataKey, ExtentId, StripeId};
 use cairn_erasure::{Ahead, ChunkPlace, CodingPool, ReadStripeError, StripePlaces, StripeReader};
+use cairn_machine::rows::extent::ExtentRow;
+use cairn_machine::rows::manifest::{ManifestRow, ManifestState};
 use cairn_machine::rows::object::Content;
 use cairn_machine::rows::stripe::StripeRow;
-use cairn_machine::{RowError, RowSource};
+use cairn_machine::{Row, RowError, RowSource};
 use cairn_metadata::authorship::carried;
 use cairn_metadata::query::{self, LocatedPlace, LocatedRange};
 use cairn_metadata::{Client, View};
 use futures::Stream;
 use s3s::dto::StreamingBlob;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::budget::{MemoryBudget, Reservation};
 use crate::fault::Fault;
@@ -53,6 +59,12 @@ const PLACES_MAX: usize = 16;
 
 /// How long a client may take over one object.
 const READ_TIME_MAX: Duration = Duration::from_secs(60 * 60);
+
+/// How often a long read moves to a fresh view.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How many renewals a read of deleted content may miss while drives are short of room. The next one ends it.
+const MISSED_RENEWALS_MAX: u32 = 2;
 
 /// The bytes of a version, and the rows that say where they are: what those name is kept for as long as they are held.
 #[derive(Debug, Clone)]
@@ -96,8 +108,8 @@ pub enum BrokenRead {
     /// The bytes could not be read; what happened is in the log.
     #[error("the rest of the object cannot be read")]
     Unreadable,
-    /// The client took too long.
-    #[error("the object was not read within {READ_TIME_MAX:?}")]
+    /// The client took too long: an hour, or some seconds if the object was deleted and its space is needed.
+    #[error("the object was not read in time")]
     TooSlow,
 }
 
@@ -287,6 +299,19 @@ pub(super) fn locate<S: RowSource + ?Sized>(
     Ok(places)
 }
 
+/// Whether all of the content is still there. A referenced manifest keeps its pages, parts and extents; the bytes of an extent never
+/// change, and its id is never reused.
+fn is_referenced(view: &View, content: &Content) -> Result<bool, RowError> {
+    match content {
+        Content::Manifest(id) => {
+            Ok(ManifestRow::get(view, id)?.is_some_and(|head| matches!(head.state, ManifestState::Referenced(_))))
+        }
+        Content::Ranges(ranges) => {
+            ranges.iter().try_fold(true, |all, range| Ok(all && ExtentRow::get(view, &range.extent)?.is_some()))
+        }
+    }
+}
+
 fn contradiction(what: &str) -> RowError {
     RowError::Damaged { key: String::new(), what: what.to_owned() }
 }
@@ -336,18 +361,62 @@ impl Reading {
         Ok(parts)
     }
 
-    /// Reads ahead of the client until the end, or until nobody listens any more.
-    async fn run(mut self, steps: mpsc::Sender<Result<Vec<Bytes>, BrokenRead>>) {
-        let reading = async {
-            while self.at < self.end {
-                let step = self.next().await.map_err(|fault| {
-                    tracing::warn!(%fault, at = self.at, "a read broke off");
-                    BrokenRead::Unreadable
-                });
-                let broken = step.is_err();
-                if steps.send(step).await.is_err() || broken {
-                    return;
+    /// Moves to a fresh view if that still references the content. Returns whether it did.
+    fn renew_view(&mut self) -> bool {
+        // A local view is enough: it is never older than the current one, and it protects its chunks like any other.
+        let fresh = self.reader.client.read_stale();
+        let referenced = is_referenced(&fresh, &self.of.content).unwrap_or_else(|error| {
+            tracing::warn!(%error, "a read cannot move to a fresh view");
+            false
+        });
+        if referenced && fresh.index() > self.of.view.index() {
+            // Chunks may have moved, and the fresh view does not protect their old places.
+            self.places.clear();
+            self.ahead = None;
+            self.of.view = fresh;
+        }
+        referenced
+    }
+
+    /// Sends all steps but the last, which it returns so that the view is released before the client is waited for. Returns `None`
+    /// if the read ends early.
+    async fn send_steps(
+        mut self,
+        steps: &mpsc::Sender<Result<Vec<Bytes>, BrokenRead>>,
+    ) -> Option<Result<Vec<Bytes>, BrokenRead>> {
+        let mut renewals = tokio::time::interval_at(Instant::now() + RENEWAL_INTERVAL, RENEWAL_INTERVAL);
+        renewals.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut missed = 0;
+        loop {
+            let step = self.next().await.map_err(|fault| {
+                tracing::warn!(%fault, at = self.at, "a read broke off");
+                BrokenRead::Unreadable
+            });
+            if step.is_err() || self.at == self.end {
+                return Some(step);
+            }
+            let permit = loop {
+                tokio::select! {
+                    biased;
+                    _ = renewals.tick() => {}
+                    permit = steps.reserve() => break permit.ok()?,
                 }
+                missed += u32::from(!self.renew_view() && self.reader.client.is_short_of_room());
+                if missed > MISSED_RENEWALS_MAX {
+                    tracing::info!("ended the download of a deleted object because drives are short of room");
+                    return None;
+                }
+            };
+            permit.send(step);
+        }
+    }
+
+    /// Reads ahead of the client until the end, or until nobody listens any more.
+    async fn run(self, steps: mpsc::Sender<Result<Vec<Bytes>, BrokenRead>>) {
+        let reading = async {
+            if let Some(last) = self.send_steps(&steps).await {
+                // The client may have gone.
+                steps.send(last).await.unwrap_or_default();
             }
         };
         tokio::select! {

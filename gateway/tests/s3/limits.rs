@@ -1,6 +1,7 @@
 //! No client can starve the others: connections, memory, timeouts, and input that is expensive or out of range.
 
 mod connections;
+mod downloads;
 mod hostile;
 mod input;
 mod memory;
