@@ -157,11 +157,17 @@ pub async fn first_of<'t>(
             Err(error) => return Err(last.unwrap_or(error)),
         };
         match ask(target, question, clock).await {
-            // A node's own explanation is worth more than the silence of another.
-            Err(error @ AskError::Silent { .. }) => last = last.or(Some(error)),
-            Err(error) if error.is_worth_another_node() => last = Some(error),
+            Err(error) if error.is_worth_another_node() => last = Some(more_informative(last, error)),
             answer => return Ok((target, answer?)),
         }
+    }
+}
+
+/// Chooses the error to show: a no-quorum report over a refusal, and a refusal over silence.
+fn more_informative(earlier: Option<AskError>, later: AskError) -> AskError {
+    match (earlier, later) {
+        (Some(earlier @ AskError::NoQuorum(_)), _) | (Some(earlier), AskError::Silent { .. }) => earlier,
+        (_, later) => later,
     }
 }
 

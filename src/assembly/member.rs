@@ -278,13 +278,14 @@ async fn follow(
                 options.startup.enter(Phase::Admission);
                 // Where nobody can give one the next start looks at the drives again: they may be back.
                 let told = tokio::time::timeout(OTHER_ID_MAX, ask_until_told(ties, &question)).await;
-                let member = told.map_err(|_| error)??;
+                let member = told.map_err(|_| error.context(unusable_log_advice(&options.dirs)))??;
                 membership = part.join(rooms, member)?;
                 continue;
             }
             Err(error) => return Err(error),
         };
         ties.raft.serve(core.node.clone());
+        ties.introducing.set_has_log(true);
         options.startup.enter(Phase::Quorum(Arc::new(Opened {
             node: core.node.clone(),
             outlook: outlook(options, ties, &core),
@@ -306,12 +307,23 @@ async fn follow(
                 let member = member?;
                 tracing::warn!(old = membership.member, new = member, "this node was given up meanwhile: it joins under another id");
                 options.startup.enter(Phase::Opening);
+                ties.introducing.set_has_log(false);
                 ties.raft.close();
                 core.stop().await?;
                 membership = part.join(rooms, member)?;
             }
         }
     }
+}
+
+/// The next step for a node that exits because it cannot use its log and no quorum readmits it. The cause is printed after it.
+fn unusable_log_advice(dirs: &[PathBuf]) -> String {
+    let dirs: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
+    format!(
+        "this node cannot use its log, and no quorum has readmitted it. Check that none of its drives ({}) is missing or \
+         unmounted, start the voters that are down, and start this node again. Cause",
+        dirs.join(", ")
+    )
 }
 
 /// Whether the log that goes with the node's id is not there any more, has an entry that no drive can give back, or lies on too few

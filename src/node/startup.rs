@@ -63,7 +63,8 @@ impl Phase {
         match self {
             Self::Opening => "This node is starting: it is opening its drives and replaying its log.",
             Self::Admission => {
-                "This node is starting without a log and waits for the cluster to admit it. That needs a quorum of the existing \
+                "This node is starting without a usable log. Unless it is new, first check whether one of its drives is missing \
+                 or unmounted. It waits for the cluster to admit it, which needs a quorum of the existing \
                  voters: if most of them have lost their drives, waiting does not help. Run `cairn status`."
             }
             Self::Quorum(_) => "This node is starting: it has no quorum yet, or is catching up. Run `cairn status`.",

@@ -24,7 +24,7 @@ pub const UNREACHABLE: &str = "unreachable";
 /// How long a node has to respond. Short enough for a report within three seconds.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Why a node did not respond.
+/// Why a node counts as down.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProbeError {
     /// Nothing responds at its address.
@@ -33,6 +33,9 @@ pub enum ProbeError {
     /// A node with a different id responds at its address.
     #[error("its address now belongs to node {0}")]
     Replaced(NodeId),
+    /// The node responds, but cannot vote.
+    #[error("it responds, but has no usable log")]
+    NoLog,
 }
 
 impl From<CallError> for ProbeError {
@@ -75,6 +78,14 @@ impl Probes {
     /// The result for a node; `None` if it was not probed.
     pub fn get(&self, node: &Node) -> Option<&Result<Introduction, ProbeError>> {
         self.0.get(&node.id.parse().ok()?)
+    }
+
+    /// Why a node cannot be part of a quorum; `None` if it can, or was not probed.
+    pub fn why_down(&self, node: &Node) -> Option<ProbeError> {
+        match self.get(node)? {
+            Ok(response) => response.without_log.then_some(ProbeError::NoLog),
+            Err(error) => Some(error.clone()),
+        }
     }
 
     /// Corrects the standings in a status and what follows from them, and adds the damage that the nodes report.

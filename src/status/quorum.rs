@@ -18,11 +18,11 @@ use crate::raft::{self, RaftStatus};
 pub struct Quorum {
     /// The number of voters.
     pub voters: usize,
-    /// How many of them respond, including the reporting node if it votes.
+    /// How many of them respond and have a usable log, including the reporting node if it votes.
     pub reachable: usize,
     /// How many form a majority.
     pub required: usize,
-    /// The addresses of the voters that do not respond.
+    /// The addresses of the other voters.
     pub down: Vec<String>,
 }
 
@@ -104,9 +104,9 @@ impl LocalState<'_> {
             }
         }
         let voters = nodes.iter().filter(|node| node.votes);
-        let down: Vec<_> = voters.clone().filter_map(|node| Some((node, probes.get(node)?.as_ref().err()?))).collect();
+        let down: Vec<_> = voters.clone().filter_map(|node| Some((node, probes.why_down(node)?))).collect();
         let is_wiped = |error: &ProbeError| matches!(error, ProbeError::Replaced(other) if nodes.iter().all(|node| node.id != other.to_string()));
-        let reason = |(node, error): &(&Node, &ProbeError)| match is_wiped(error) {
+        let reason = |(node, error): &(&Node, ProbeError)| match is_wiped(error) {
             true => format!("{} now runs a new node with empty drives, which has no vote", node.name()),
             false => format!("{} is down: {error}", node.name()),
         };
@@ -118,6 +118,9 @@ impl LocalState<'_> {
         };
         let name = self.outlook.profile.address;
         let list = if down.is_empty() { String::new() } else { format!("; down: {}", quorum.down.join(", ")) };
+        let without_log = down.iter().filter(|(_, error)| *error == ProbeError::NoLog);
+        let mut advice: Vec<String> = without_log.map(|(node, _)| check_drives(node)).collect();
+        advice.extend(remedies(&quorum, down.iter().any(|(_, error)| is_wiped(error))));
         Ok(NoQuorumReport {
             error: format!("no quorum: {}{list}; run `cairn status`", quorum.summary()),
             stale: format!(
@@ -125,7 +128,7 @@ impl LocalState<'_> {
                 metadata.applied_index
             ),
             reasons: down.iter().map(reason).collect(),
-            remedies: remedies(&quorum, down.iter().any(|(_, error)| is_wiped(error))),
+            remedies: advice,
             raft: raft::look(self.node).without_leader(),
             quorum,
             nodes,
@@ -150,6 +153,13 @@ impl LocalState<'_> {
         };
         super::gather(&rows, &sources)
     }
+}
+
+fn check_drives(node: &Node) -> String {
+    format!(
+        "Unless {} has only just started, check whether one of its drives is missing or unmounted (`findmnt`). Mount it and restart the node.",
+        node.name()
+    )
 }
 
 fn remedies(quorum: &Quorum, any_wiped: bool) -> Vec<String> {

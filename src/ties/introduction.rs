@@ -53,6 +53,10 @@ pub struct Introduction {
     #[n(7)]
     #[cbor(default)]
     pub damaged: BTreeMap<DriveId, u64>,
+    /// Whether it has no open log, and so cannot vote.
+    #[n(8)]
+    #[cbor(default)]
+    pub without_log: bool,
 }
 
 /// A node that is known.
@@ -75,6 +79,7 @@ pub struct Introducing {
     clock: Arc<dyn Clock>,
     known: OnceLock<(Known, follow::Receiver<Arc<Members>>)>,
     ready: AtomicBool,
+    has_log: AtomicBool,
     privacy: Privacy,
     own: OnceLock<(Certificates, Arc<Drives>, Arc<OwnDrives>)>,
 }
@@ -83,7 +88,7 @@ impl Introducing {
     /// One that knows nobody yet.
     pub fn new(clock: Arc<dyn Clock>, privacy: Privacy) -> Arc<Self> {
         let (known, own) = (OnceLock::new(), OnceLock::new());
-        Arc::new(Self { clock, known, ready: AtomicBool::new(false), privacy, own })
+        Arc::new(Self { clock, known, ready: AtomicBool::new(false), has_log: AtomicBool::new(false), privacy, own })
     }
 
     /// From now on these are named.
@@ -100,6 +105,11 @@ impl Introducing {
     /// From now on it does its part, until it says otherwise.
     pub fn be_ready(&self, ready: bool) {
         self.ready.store(ready, Ordering::Release);
+    }
+
+    /// Records whether the node's log is open.
+    pub fn set_has_log(&self, has_log: bool) {
+        self.has_log.store(has_log, Ordering::Release);
     }
 
     /// Answers.
@@ -119,6 +129,7 @@ impl Introducing {
             certificates: self.own.get().map(|(certificates, ..)| certificates.ends()).unwrap_or_default(),
             writes_to: self.own.get().map(|(_, drives, _)| drives.writable()),
             damaged: self.own.get().map(|(.., own)| own.damaged()).unwrap_or_default(),
+            without_log: !self.has_log.load(Ordering::Acquire),
         };
         Ok(Reply::head(minicbor::to_vec(&introduction).expect("encoding into memory does not fail")))
     }
@@ -144,6 +155,7 @@ pub async fn ask_within(pool: &Pool, Whom(target): Whom, timeout: Duration) -> R
             certificates: Ends::default(),
             writes_to: None,
             damaged: BTreeMap::new(),
+            without_log: false,
         }),
         Err(error) => Err(error),
     }

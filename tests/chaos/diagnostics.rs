@@ -146,6 +146,26 @@ fn a_surviving_follower_reports_paused_voters_also_to_commands_on_their_machines
     wait_for(|| site.run("one", "cairn raft add 10.0.0.3:7000").0, "leads in term");
 }
 
+#[test]
+fn a_voter_with_a_missing_drive_counts_as_down() {
+    let home = tempfile::tempdir().unwrap();
+    let mut site = Site::new(CAIRN, home.path()).with_grace(600);
+    site.form(&["one", "two", "three"], "/srv/disk-1 /srv/disk-2", &[]);
+    for machine in ["one", "two", "three"] {
+        wait_for(|| site.run(machine, "cairn status").0, "3 of 3 alive, 3 vote");
+    }
+    site.kill("three");
+    site.kill("two");
+    fs::rename(site.path("two", "/srv/disk-2"), home.path().join("detached")).unwrap();
+    let log = home.path().join("two/log");
+    site.launch("two", fs::File::create(&log).unwrap().into());
+    wait_for(|| fs::read_to_string(&log).unwrap(), "missing or unmounted");
+    let text =
+        wait_for(|| site.run("one", "cairn status").0, "10.0.0.2:7000 is down: it responds, but has no usable log");
+    assert!(text.contains("missing or unmounted"), "{text}");
+    assert_no_quorum(&mut site, "one", ["10.0.0.2:7000", "10.0.0.3:7000"]);
+}
+
 /// Six drives whose directories all have the same name.
 fn six_mounts(home: &tempfile::TempDir) -> (Server, Vec<PathBuf>) {
     let drives: Vec<PathBuf> = (1..=6).map(|number| home.path().join(format!("m{number}/c"))).collect();
