@@ -113,7 +113,7 @@ impl Admin {
             if wanted {
                 let engine = engine::engine(&drive);
                 let disk = match question {
-                    Question::Identify(_) => Some(disk::look(drive.dir().path().to_owned()).await),
+                    Question::Identify(_) => Some(disk::look(drive.drive(), drive.dir().path().to_owned()).await),
                     Question::Scrubs | Question::BeginScrub { .. } => None,
                 };
                 said.push(OnSite::new(drive.drive(), engine.scrub, engine.live_bytes, disk));
@@ -124,7 +124,7 @@ impl Admin {
             && said.is_empty()
             && let Some((drive, path)) = self.own.failed().into_iter().find(|(drive, _)| drive == asked)
         {
-            said.push(OnSite::new(drive, None, 0, Some(disk::look(path).await)));
+            said.push(OnSite::new(drive, None, 0, Some(disk::look(drive, path).await)));
         }
         said
     }

@@ -73,6 +73,7 @@ pub fn show_disk(said: &OnSite) -> String {
     line("Drive", format!("{} ({})", named(said), said.drive));
     line("Node", said.node.clone());
     let Some(Disk { directory, problem, mount, disks }) = &said.disk else { return text };
+    let no_disk = if problem.is_some() { "not identified" } else { "the system does not tell" };
     let problem = problem.as_ref().map_or_else(String::new, |problem| format!(": {problem}"));
     line("Directory", format!("{}{problem}", directory.display()));
     if let Some(mount) = mount {
@@ -87,7 +88,7 @@ pub fn show_disk(said: &OnSite) -> String {
         );
     }
     if disks.is_empty() {
-        line("Disk", "the system does not tell".to_owned());
+        line("Disk", no_disk.to_owned());
     }
     text
 }

@@ -6,9 +6,13 @@
 //! Each step that the system does not tell is left out, as in a container or on a filesystem without a device.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use cairn_core::DriveId;
+use cairn_journal::files::real::RealFiles;
+use cairn_storage_node::{DriveDir, Inspect};
 use serde::{Deserialize, Serialize};
 
 /// How many devices may stand on each other: a filesystem on encryption on a volume on a disk.
@@ -52,19 +56,42 @@ pub struct Hardware {
 }
 
 /// Looks at a directory. Blocks on another thread: the disk may be the one that hangs.
-pub async fn look(directory: PathBuf) -> Disk {
+pub async fn look(drive: DriveId, directory: PathBuf) -> Disk {
     let asked = directory.clone();
-    let looked = tokio::task::spawn_blocking(move || examine(&asked)).await;
+    let looked = tokio::task::spawn_blocking(move || examine(drive, &asked)).await;
     looked.unwrap_or_else(|error| Disk { directory, problem: Some(error.to_string()), ..Disk::default() })
 }
 
-fn examine(directory: &Path) -> Disk {
-    let mut disk = Disk { directory: directory.to_owned(), ..Disk::default() };
+/// Why the filesystem at this path may not be the drive's. An I/O error is no such reason: it comes from the failing disk itself.
+fn why_absent(drive: DriveId, directory: &Path) -> Option<String> {
+    match fs::metadata(DriveDir::identity_path(directory)) {
+        Ok(_) => match DriveDir::inspect(&RealFiles, directory) {
+            Ok(Inspect::Drive { identity, .. }) if identity.drive != drive => {
+                Some(format!("it now holds another drive, {}", identity.drive))
+            }
+            _ => None,
+        },
+        Err(error) => {
+            matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::PermissionDenied)
+                .then(|| format!("the drive cannot be found there, its disk may be unmounted: {error}"))
+        }
+    }
+}
+
+fn examine(drive: DriveId, directory: &Path) -> Disk {
+    let mut disk = Disk { directory: directory.to_owned(), problem: why_absent(drive, directory), ..Disk::default() };
+    if disk.problem.is_some() {
+        // Naming the disk at this path could make an operator pull a healthy one.
+        return disk;
+    }
     let found = match fs::canonicalize(directory) {
         Ok(found) => found,
         Err(error) => {
             disk.problem = Some(error.to_string());
-            // The mount is known all the same, unless it is gone.
+            // The path still identifies the mount, unless a link leads elsewhere.
+            if directory.ancestors().any(Path::is_symlink) {
+                return disk;
+            }
             directory.to_owned()
         }
     };
@@ -183,9 +210,14 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_is_gone_is_said_to_be() {
+    fn no_disk_is_named_without_the_identity_file() {
         let home = tempfile::tempdir().unwrap();
-        assert_eq!(examine(home.path()).problem, None);
-        assert!(examine(&home.path().join("gone")).problem.is_some());
+        for directory in [home.path(), &home.path().join("gone")] {
+            let disk = examine(DriveId(1), directory);
+            assert_eq!((disk.mount, disk.disks), (None, Vec::new()));
+            assert!(disk.problem.unwrap().contains("may be unmounted"));
+        }
+        fs::write(DriveDir::identity_path(home.path()), "damaged").unwrap();
+        assert_eq!(examine(DriveId(1), home.path()).problem, None);
     }
 }
