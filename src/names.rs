@@ -78,7 +78,8 @@ impl Names {
     }
 
     /// Finds a drive by its id, or by its path or the last components of it, optionally prefixed with `ADDRESS:`. Removed drives
-    /// never match; with `node`, only drives of that node do.
+    /// never match; with `node`, only drives of that node do. A lost drive whose path a drive in service on the same node has taken
+    /// matches only by id.
     pub fn find_drive(&self, name: &str, node: Option<NodeId>) -> Result<(DriveId, &DriveRow), FindDriveError> {
         let is_match = |drive: &DriveId, row: &DriveRow| {
             let on_node = self.address(row.node).and_then(|address| name.strip_prefix(address)?.strip_prefix(':'));
@@ -89,6 +90,14 @@ impl Names {
             |row: &DriveRow| row.state != DriveState::Removed && node.is_none_or(|node| node == row.node);
         let found: Vec<_> =
             self.drives.iter().filter(|(drive, row)| is_candidate(row) && is_match(drive, row)).collect();
+        // Not across nodes or paths: an operator who means the lost drive must not be given an unrelated healthy one.
+        let is_superseded = |row: &DriveRow| {
+            let is_successor = |other: &DriveRow| {
+                other.state != DriveState::Lost && other.node == row.node && other.label == row.label
+            };
+            row.state == DriveState::Lost && found.iter().any(|(_, other)| is_successor(other))
+        };
+        let found: Vec<_> = found.iter().copied().filter(|(_, row)| !is_superseded(row)).collect();
         match found[..] {
             [] => Err(FindDriveError::Unknown(name.to_owned())),
             [(drive, row)] => Ok((*drive, row)),
@@ -141,6 +150,17 @@ mod tests {
         }
         assert!(matches!(find("/m1/c"), Err(FindDriveError::Ambiguous { matches, .. }) if matches.len() == 2));
         assert_eq!(names.find_drive("c", Some(NodeId(12))).unwrap().0, DriveId(3));
+    }
+
+    #[test]
+    fn a_reused_path_names_the_drive_in_service() {
+        let mut names = names();
+        let lost = DriveRow { state: DriveState::Lost, ..names.drives[&DriveId(2)].clone() };
+        names.drives.insert(DriveId(5), lost.clone());
+        assert_eq!(names.find_drive("m2/c", None).unwrap().0, DriveId(2));
+        assert_eq!(names.find_drive(&DriveId(5).to_string(), None).unwrap().0, DriveId(5));
+        names.drives.insert(DriveId(6), DriveRow { node: NodeId(12), ..lost });
+        assert!(matches!(names.find_drive("m2/c", None), Err(FindDriveError::Ambiguous { .. })));
     }
 
     #[test]

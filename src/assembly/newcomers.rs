@@ -185,7 +185,13 @@ impl Newcomers {
         }
         let place = if old.is_some() { "in the place of the old directory" } else { "among the directories" };
         notes.push(format!("name {} {place} at the next start", new.display()));
-        notes.extend(self.shared_device(new));
+        let is_other_in_service = |drive: DriveId| {
+            old.is_none_or(|(old, _)| old != drive)
+                && known.get(&drive).is_some_and(|row| matches!(row.state, DriveState::Active | DriveState::Draining))
+        };
+        let others = self.own.opened().into_iter().filter(|open| is_other_in_service(open.dir().identity().drive));
+        // The chunk directory, because a drive's own directory may remain on the parent filesystem after an unmount.
+        notes.extend(shared_device_note(new, others.map(|open| open.dir().chunks())));
         Ok(TakenIn {
             drive: dir.identity().drive.to_string(),
             label: label(&dir),
@@ -215,13 +221,27 @@ impl Newcomers {
         }
         Ok(Arc::new(dir))
     }
+}
 
-    /// Whether the fresh drive would fail together with another one that was taken in.
-    fn shared_device(&self, new: &Path) -> Option<String> {
-        let device = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
-        let mine = device(new)?;
-        let parent = new.parent().and_then(device);
-        // A disk that is mounted there has another device than what it is mounted in.
-        (parent == Some(mine)).then(|| format!("{} is no disk of its own: see `cairn doctor`", new.display()))
+/// A warning if the new drive is on the same device as one of `others`. `cairn doctor` applies the same rule.
+fn shared_device_note(new: &Path, mut others: impl Iterator<Item = PathBuf>) -> Option<String> {
+    let device = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
+    let mine = device(new)?;
+    let is_shared = others.any(|other| device(&other) == Some(mine));
+    is_shared.then(|| format!("{} shares a device with another drive: see `cairn doctor`", new.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_another_drive_on_the_device_causes_a_note() {
+        let home = tempfile::tempdir().unwrap();
+        let [new, other, unmounted] = ["new", "other", "unmounted"].map(|name| home.path().join(name));
+        std::fs::create_dir(&new).unwrap();
+        std::fs::create_dir(&other).unwrap();
+        assert_eq!(shared_device_note(&new, [unmounted, "/dev".into()].into_iter()), None);
+        assert!(shared_device_note(&new, [other].into_iter()).is_some());
     }
 }

@@ -208,6 +208,15 @@ fn an_unmounted_disk_has_no_free_space_and_a_remedy() {
     let replace = format!("cairn drive replace {}", drives[2].display());
     assert!(report.contains("mounted") && report.contains(&replace), "{report}");
     assert_eq!(drive_at(&server, &drives[2])["available_bytes"], Value::Null);
+    let (text, _) = server.ask(&["drive", "identify", "m3/c"]);
+    assert!(text.contains("may be unmounted") && !text.contains("Filesystem"), "{text}");
+
+    let old = drive_at(&server, &drives[2])["id"].as_str().unwrap().to_owned();
+    wait_for(|| server.ask(&["drive", "replace", "m3/c", drives[2].to_str().unwrap()]).0, "takes the place of");
+    let (text, code) = server.ask(&["drive", "identify", "m3/c"]);
+    assert!(code == 0 && !text.contains(&old), "{text}");
+    let (text, _) = server.ask(&["drive", "identify", &old]);
+    assert!(!text.contains("Filesystem"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
