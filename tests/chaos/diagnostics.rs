@@ -240,10 +240,8 @@ fn the_documented_curl_command_works() {
     let (server, _) = six_mounts(&home);
     let page = include_str!("../../docs/operations/admin-api.md");
     let command = page.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0;
-    let key = server.credentials();
     let mut shell = Command::new("sh");
-    shell.arg("-c").arg(command.replace("http://10.0.0.1:9000", server.endpoint())).env("no_proxy", "*");
-    shell.env("CAIRN_ROOT_ACCESS_KEY", key.access_key).env("CAIRN_ROOT_SECRET_KEY", key.secret_key);
+    shell.arg("-c").arg(server.ask(&["env"]).0 + command).env("no_proxy", "*");
     let text = String::from_utf8(shell.output().unwrap().stdout).unwrap();
     assert!(text.contains("\"fully_redundant\""), "{text}");
 }
