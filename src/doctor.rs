@@ -185,6 +185,17 @@ mod tests {
     }
 
     #[test]
+    fn a_full_drive_is_not_to_be_replaced() {
+        let mut status = status(&[1, 2, 3]);
+        let full = cairn_journal::JournalError::Full { path: "log".into(), available_bytes: 0, required_bytes: 1 };
+        status.metadata.drives_left.insert("0".into(), full.to_string());
+        status.drives[1].problem = Some(std::io::Error::from(rustix::io::Errno::NOSPC).to_string());
+        status.drives[2].problem = Some(std::io::Error::from(rustix::io::Errno::IO).to_string());
+        let replace: Vec<bool> = examine(&status).remedies.iter().map(|remedy| remedy.contains("replace")).collect();
+        assert_eq!(replace, [false, false, true]);
+    }
+
+    #[test]
     fn drives_of_one_device_are_named_and_are_no_failure() {
         let report = examine(&status(&[1, 2, 3, 4, 5, 5]));
         assert!(report.sound);

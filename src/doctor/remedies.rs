@@ -3,6 +3,9 @@
 use crate::status::probe::NOT_READY;
 use crate::status::{Drive, Node, Status};
 
+/// How the journal and the operating system describe a lack of space. A status carries the errors of drives only as text.
+const NO_SPACE: [&str; 5] = ["disk full", "reserve are full", "no storage space", "No space left", "quota exceeded"];
+
 /// The remedies, causes before consequences.
 pub fn remedies(status: &Status) -> Vec<String> {
     let mut remedies: Vec<String> = status.nodes.iter().filter(|node| !node.is_alive()).map(for_node).collect();
@@ -11,7 +14,8 @@ pub fn remedies(status: &Status) -> Vec<String> {
     let has_failed = |drive: &&Drive| {
         drive.state != "lost" && (drive.problem.is_some() || status.metadata.drives_left.contains_key(&drive.id))
     };
-    remedies.extend(status.drives.iter().filter(is_on_live_node).filter(has_failed).map(for_drive));
+    let remedy = |drive: &Drive| for_drive(drive, status.metadata.drives_left.get(&drive.id));
+    remedies.extend(status.drives.iter().filter(is_on_live_node).filter(has_failed).map(remedy));
     let (data, repair) = (&status.data, &status.repair);
     let mut add = |applies: bool, remedy: &str| remedies.extend(applies.then(|| remedy.to_owned()));
     add(
@@ -43,8 +47,14 @@ fn for_node(node: &Node) -> String {
     )
 }
 
-fn for_drive(drive: &Drive) -> String {
+/// The remedy for a drive that has a problem, or that the log has left for the reason `left_by_log`.
+fn for_drive(drive: &Drive, left_by_log: Option<&String>) -> String {
     let name = &drive.label;
+    if drive.problem.iter().chain(left_by_log).all(|why| NO_SPACE.iter().any(|text| why.contains(text))) {
+        return format!(
+            "{name} ran out of space: free some on its filesystem (docs/operations/capacity.md), and restart its server if this persists."
+        );
+    }
     let replace = format!("mount a new disk and run `cairn drive replace {name} DIR` on its machine");
     match drive.available_bytes {
         None => format!(
