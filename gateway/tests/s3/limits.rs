@@ -10,7 +10,6 @@ mod timeouts;
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_core::units::MIB;
 use cairn_erasure::testing::bytes_of;
 use cairn_gateway::GatewayConfig;
