@@ -114,6 +114,7 @@ impl<'a> Telling<'a> {
         let mut ordinal = 0_u16;
         for (at, proposal) in batch.proposals.iter().enumerate() {
             for (place, operation) in proposal.operations.iter().enumerate() {
+                let operation = operation.unguarded();
                 let described = operation.describe();
                 let made = matches!(operation, Operation::CreateBucket { .. }).then(|| made_by(entry.index, ordinal));
                 let (id, number) = (described.bucket.or(made), ordinal);
@@ -178,7 +179,7 @@ impl<'a> Telling<'a> {
         let page = self.node.read_log(index).await.ok()?;
         let LogContent::Batch(batch) = &page.entries.first()?.content else { return None };
         let mut operations = batch.proposals.iter().flat_map(|proposal| &proposal.operations);
-        match operations.nth(usize::from(ordinal)) {
+        match operations.nth(usize::from(ordinal)).map(Operation::unguarded) {
             Some(Operation::CreateBucket { name, .. }) => Some(name.to_string()),
             _ => None,
         }

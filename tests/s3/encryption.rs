@@ -118,5 +118,5 @@ fn a_key_on_a_drive_is_refused() {
     fs::write(&keys, OLD).unwrap();
     let launch = Launch::server(CAIRN, &home.path().join("state"), &[drive]);
     let (status, said) = launch.args(&["--form", "--master-keys", keys.to_str().unwrap()]).start_refused();
-    assert!(!status.success() && said.contains("whoever takes that has the key"), "{said}");
+    assert!(!status.success() && said.contains("keys must not be stored on a data drive"), "{said}");
 }
