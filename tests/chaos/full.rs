@@ -210,7 +210,11 @@ async fn fill_and_recover(deployment: &mut Deployment, disks: &[PathBuf], order:
 
     // The filler returns only what the deletes have freed.
     drop(filler);
-    deployment.wait_for("space again", |status| status["capacity"]["state"] != "full").await;
+    // A single drive may stay below the 16 MiB threshold: these disks have only 35 MiB for data, and a log segment and the
+    // reserve for tombstones that are not yet compacted can take most of that.
+    let admits =
+        |status: &serde_json::Value| status["capacity"]["data_refused"] == false && !refuses_everything(status);
+    deployment.wait_for("space again", admits).await;
     let s3 = deployment.s3();
     let again = order.map(|size| (size, 1_000_000));
     for (size, number) in again {
