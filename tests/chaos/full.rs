@@ -16,8 +16,9 @@ use crate::{CAIRN, long};
 
 const DISK_BYTES: u64 = 320 << 20;
 
-/// What is left of each disk when a test starts to fill it: the headroom for metadata, and some 35 MiB for data.
-const FREE_BYTES: u64 = 80 << 20;
+/// What is left of each disk when a test starts to fill it: the headroom for metadata, and some 65 MiB for data. About 20 MiB of
+/// that stay in the metadata reserve after the deletes, until a later compaction drops the tombstones.
+const FREE_BYTES: u64 = 112 << 20;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 
@@ -210,8 +211,8 @@ async fn fill_and_recover(deployment: &mut Deployment, disks: &[PathBuf], order:
 
     // The filler returns only what the deletes have freed.
     drop(filler);
-    // A single drive may stay below the 16 MiB threshold: these disks have only 35 MiB for data, and a log segment and the
-    // reserve for tombstones that are not yet compacted can take most of that.
+    // A single drive may stay below the 16 MiB threshold: these disks are tiny, and a log segment and the reserve for
+    // tombstones that are not yet compacted can take most of their space for data.
     let admits =
         |status: &serde_json::Value| status["capacity"]["data_refused"] == false && !refuses_everything(status);
     deployment.wait_for("space again", admits).await;
