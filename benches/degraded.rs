@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn::ask::trust;
-use cairn_bench::client::{Ask, S3Client};
-use cairn_bench::endpoint::Endpoint;
-use cairn_bench::signature::Key;
-use cairn_bench::xml;
 use cairn_core::Clock;
 use cairn_core::clock::SystemClock;
 use cairn_harness::measure::{on_six_drives, spread};
 use cairn_harness::server::Server;
+use cairn_loadgen::client::{Ask, S3Client};
+use cairn_loadgen::endpoint::Endpoint;
+use cairn_loadgen::signature::Key;
+use cairn_loadgen::xml;
 use futures::future::join_all;
 use http::Method;
 use http_body_util::BodyExt;

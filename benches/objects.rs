@@ -16,8 +16,8 @@ use cairn_core::entropy::SystemEntropy;
 use cairn_gateway::GatewayConfig;
 use cairn_journal::Shell;
 use cairn_journal::files::real::RealFiles;
+use cairn_lsm::SledOverlays;
 use cairn_repair::RepairConfig;
-use cairn_rows::SledOverlays;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use http_body_util::{BodyExt, Full};
 

@@ -23,12 +23,12 @@ use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::{BucketId, ClusterId, DriveId, ExtentId, NodeId};
 use cairn_journal::files::real::RealFiles;
-use cairn_machine::operation::{NewDrive, NewExtent, NewPlace};
-use cairn_machine::rows::session::SessionKind;
-use cairn_machine::{Operation, Outcome};
+use cairn_lsm::{MemoryOverlays, RowsOptions};
 use cairn_metadata::{Client, MetadataNode, NodeConfig, Standing, StartError};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, Shell, VoterId};
-use cairn_rows::{MemoryOverlays, RowsOptions};
+use cairn_state_machine::operation::{NewDrive, NewExtent, NewPlace};
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::{Operation, Outcome};
 
 /// What one of three may lose while two parity chunks are what the data has.
 const COPIES: usize = 2;

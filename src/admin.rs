@@ -393,7 +393,7 @@ impl AdminApi for Admin {
 }
 
 /// The body of a 503 response that reports a lost quorum.
-pub(crate) fn report_body(report: Result<NoQuorumReport, cairn_machine::RowError>) -> Bytes {
+pub(crate) fn report_body(report: Result<NoQuorumReport, cairn_state_machine::RowError>) -> Bytes {
     let status = StatusCode::SERVICE_UNAVAILABLE;
     match report {
         Ok(report) => json(status, &report).1,

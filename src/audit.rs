@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! POST /.cairn/v1/audit -> begins one, or joins the one that runs    GET /.cairn/v1/audit?id=..  -> how far, or the report
-//!      rows at one index, 4,096 at a time -> cairn_machine::audit -> balance
+//!      rows at one index, 4,096 at a time -> cairn_state_machine::audit -> balance
 //!      with `physical`: stripes of the same rows, 1,024 at a time, beside what each drive lists -> inventory
 //! ```
 //! One audit runs at a time in a process. It stops nobody: it reads rows at one index while others are written, in steps of

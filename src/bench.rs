@@ -2,11 +2,11 @@
 
 use std::process::ExitCode;
 
-use cairn_bench::Server;
-use cairn_bench::progress::Progress;
-use cairn_bench::signature::Key;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
+use cairn_loadgen::Server;
+use cairn_loadgen::progress::Progress;
+use cairn_loadgen::signature::Key;
 use tokio_util::sync::CancellationToken;
 
 use crate::ask::target::TargetError;
@@ -30,7 +30,7 @@ pub fn run(args: &BenchArgs) -> anyhow::Result<ExitCode> {
             })
         };
         let clock = SystemClock::start();
-        let finished = cairn_bench::run(plan, &server, clock, &SystemEntropy, progress, stop).await;
+        let finished = cairn_loadgen::run(plan, &server, clock, &SystemEntropy, progress, stop).await;
         interrupted.abort();
         finished
     })?;

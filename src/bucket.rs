@@ -11,11 +11,11 @@ pub mod limit;
 pub mod quota;
 
 use cairn_core::{BucketId, BucketName};
-use cairn_machine::row::Row;
-use cairn_machine::rows::bucket::{BucketLedgerRow, BucketRow, Versioning};
-use cairn_machine::rows::upload::BucketUploadsRow;
-use cairn_machine::{RowError, RowSource};
 use cairn_metadata::query;
+use cairn_state_machine::row::Row;
+use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Versioning};
+use cairn_state_machine::rows::upload::BucketUploadsRow;
+use cairn_state_machine::{RowError, RowSource};
 use serde::{Deserialize, Serialize};
 
 /// Where buckets are asked for.

@@ -194,8 +194,8 @@ pub struct NodeArgs {
     #[arg(long, hide = true, value_name = "SECONDS", default_value_t = 0)]
     pub clock_ahead: u64,
     /// Know no later version of the log's function than this one, as an earlier release would: for tests of upgrades.
-    #[arg(long, hide = true, value_name = "VERSION", default_value_t = cairn_machine::FUNCTION_VERSION,
-        value_parser = clap::value_parser!(u8).range(1..=i64::from(cairn_machine::FUNCTION_VERSION)))]
+    #[arg(long, hide = true, value_name = "VERSION", default_value_t = cairn_state_machine::FUNCTION_VERSION,
+        value_parser = clap::value_parser!(u8).range(1..=i64::from(cairn_state_machine::FUNCTION_VERSION)))]
     pub function: u8,
     /// End when standard input does: for whoever starts a node and may die without a word.
     #[arg(long, hide = true)]

@@ -13,9 +13,9 @@ use cairn_gateway::GatewayConfig;
 use cairn_journal::Files;
 use cairn_journal::Shell;
 use cairn_journal::files::real::RealFiles;
-use cairn_machine::rows::lifecycle::Day;
+use cairn_lsm::MemoryOverlays;
 use cairn_repair::RepairConfig;
-use cairn_rows::MemoryOverlays;
+use cairn_state_machine::rows::lifecycle::Day;
 
 use crate::again::Ended;
 use crate::alone::{self, Ending, Place};

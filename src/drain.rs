@@ -8,12 +8,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
 use cairn_core::{ChunkStore as _, Clock, DriveId, Drives};
-use cairn_machine::rows::topology::{DriveRow, DriveState};
-use cairn_machine::{Operation, Outcome, RowError};
 use cairn_metadata::Client;
 use cairn_repair::census::drive_states;
 use cairn_repair::drain::{self, CannotDrain, Devices};
 use cairn_repair::jobs::Jobs;
+use cairn_state_machine::rows::topology::{DriveRow, DriveState};
+use cairn_state_machine::{Operation, Outcome, RowError};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 

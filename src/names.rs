@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use cairn_core::{DriveId, NodeId};
-use cairn_machine::rows::topology::{DriveRow, DriveState};
-use cairn_machine::{RowError, RowSource};
 use cairn_repair::census::drive_states;
+use cairn_state_machine::rows::topology::{DriveRow, DriveState};
+use cairn_state_machine::{RowError, RowSource};
 
 use crate::status::nodes::registered;
 

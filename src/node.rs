@@ -35,9 +35,9 @@ use cairn_gateway::GatewayConfig;
 use cairn_gateway::tls::Tls;
 use cairn_journal::Shell;
 use cairn_journal::files::real::RealFiles;
+use cairn_lsm::{MemoryOverlays, Overlays, SledOverlays};
 use cairn_metadata::SessionPolicy;
 use cairn_repair::RepairConfig;
-use cairn_rows::{MemoryOverlays, Overlays, SledOverlays};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 use tokio::net::unix::pipe;
@@ -247,7 +247,7 @@ fn member_options(
         roles,
         detection: Detection::new(GOSSIP_EVERY, config.patience.grace()),
         sessions: session_policy(&config.patience),
-        function: cairn_machine::FUNCTION_VERSION,
+        function: cairn_state_machine::FUNCTION_VERSION,
         hearing: Hearing::Gossip,
         startup: Arc::default(),
         network: network.clone(),

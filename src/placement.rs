@@ -18,15 +18,15 @@ use cairn_core::{
     WriteId,
 };
 use cairn_gateway::names;
-use cairn_machine::operation::VersionChoice;
-use cairn_machine::rows::extent::{ExtentPlace, ExtentRow};
-use cairn_machine::rows::object::ObjectRow;
-use cairn_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_machine::rows::stripe::{StripeLiveRow, StripeRow};
-use cairn_machine::rows::topology::{DriveRow, NodeRow};
-use cairn_machine::{Row, RowError, RowSource};
 use cairn_metadata::query::{self, LocatedPlace};
 use cairn_placement::{Layout, Topology};
+use cairn_state_machine::operation::VersionChoice;
+use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::object::ObjectRow;
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
+use cairn_state_machine::rows::topology::{DriveRow, NodeRow};
+use cairn_state_machine::{Row, RowError, RowSource};
 use futures::future::join_all;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};

@@ -14,15 +14,15 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use cairn_core::{BucketName, Geometry};
-use cairn_machine::operation::ProfileChange;
-use cairn_machine::row::Table;
-use cairn_machine::rows::bucket::{BucketLedgerRow, BucketRow};
-use cairn_machine::rows::config::{BucketConfig, BucketConfigRow, BucketProfile, ConfigKind};
-use cairn_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_machine::rows::topology::DriveState;
-use cairn_machine::{Operation, Outcome, Refusal, Row, RowError, RowSource};
 use cairn_metadata::{ProposeError, View, query};
 use cairn_repair::census::drive_states;
+use cairn_state_machine::operation::ProfileChange;
+use cairn_state_machine::row::Table;
+use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
+use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, BucketProfile, ConfigKind};
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::topology::DriveState;
+use cairn_state_machine::{Operation, Outcome, Refusal, Row, RowError, RowSource};
 use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 

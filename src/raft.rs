@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use cairn_cluster::Standing;
 use cairn_core::NodeId;
-use cairn_machine::RowError;
 use cairn_metadata::{ChangeError, Client, MemberStatus, MetadataNode, ProposeError};
+use cairn_state_machine::RowError;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::Outlook;

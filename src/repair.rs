@@ -3,9 +3,9 @@
 pub mod command;
 pub mod quarantine;
 
-use cairn_machine::operation::RepairOrder;
-use cairn_machine::{Operation, Outcome};
 use cairn_metadata::Client;
+use cairn_state_machine::operation::RepairOrder;
+use cairn_state_machine::{Operation, Outcome};
 use http::StatusCode;
 
 /// Where orders are given: `POST`, with one of `pause`, `throttle` with `regardless`, `run`, `rebalance` in the query.

@@ -12,9 +12,9 @@ use cairn_core::entropy::SystemEntropy;
 use cairn_gateway::GatewayConfig;
 use cairn_journal::Shell;
 use cairn_journal::files::real::RealFiles;
+use cairn_lsm::MemoryOverlays;
 use cairn_oplog::{OpLogError, Orders, Refusal};
 use cairn_repair::RepairConfig;
-use cairn_rows::MemoryOverlays;
 
 use crate::again::{self, Again, Ended};
 use crate::alone::{self, Ending, Place};

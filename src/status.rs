@@ -14,19 +14,19 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
 use cairn_core::{ChunkStore as _, DriveId, Drives, Elapsed, WallTime};
-use cairn_machine::row::{Row, Table, table_end};
-use cairn_machine::rows::bucket::{BucketLedgerRow, BucketRow, Usage};
-use cairn_machine::rows::cluster::ClusterRow;
-use cairn_machine::rows::here::HereLedgerRow;
-use cairn_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_machine::rows::repair::RepairWishesRow;
-use cairn_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
-use cairn_machine::rows::upload::BucketUploadsRow;
-use cairn_machine::{RowError, RowSource};
 use cairn_repair::Meter;
 use cairn_repair::jobs::{Job, JobKind, PAUSED};
 use cairn_repair::meter::{Progress, Redundancy};
 use cairn_repair::pace::Throttle;
+use cairn_state_machine::row::{Row, Table, table_end};
+use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Usage};
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::here::HereLedgerRow;
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::repair::RepairWishesRow;
+use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
+use cairn_state_machine::rows::upload::BucketUploadsRow;
+use cairn_state_machine::{RowError, RowSource};
 use serde::{Deserialize, Serialize};
 
 pub use self::capacity::Capacity;

@@ -16,11 +16,11 @@ use cairn_cluster::service::{Declined, Failure, Reply};
 use cairn_cluster::{Call, Class, Payload, ServiceId};
 use cairn_core::{BucketId, BucketName, Clock};
 use cairn_gateway::names;
-use cairn_machine::rows::bucket::BucketRow;
-use cairn_machine::{Row, RowError, RowSource};
 use cairn_metadata::{View, query};
 use cairn_repair::exposure::walk::{Seen, Walk};
 use cairn_repair::{Away, Leadership, Standing};
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::{Row, RowError, RowSource};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 

@@ -6,7 +6,7 @@
 pub mod command;
 
 use cairn_core::NodeId;
-use cairn_machine::{Operation, Outcome};
+use cairn_state_machine::{Operation, Outcome};
 use http::StatusCode;
 
 use crate::admin::Admin;

@@ -4,13 +4,13 @@
 use core::ops::ControlFlow;
 
 use cairn_core::ClusterId;
-use cairn_machine::Outcome;
-use cairn_machine::operation::Operation;
-use cairn_machine::row::{Row, Table};
-use cairn_machine::rows::access_key::AccessKeyRow;
-use cairn_machine::rows::acl::{Acl, Grant, Grantee};
-use cairn_machine::rows::config::{BucketConfig, ConfigKind, Ownership};
 use cairn_metadata::View;
+use cairn_state_machine::Outcome;
+use cairn_state_machine::operation::Operation;
+use cairn_state_machine::row::{Row, Table};
+use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::acl::{Acl, Grant, Grantee};
+use cairn_state_machine::rows::config::{BucketConfig, ConfigKind, Ownership};
 use http::HeaderMap;
 use s3s::dto::{
     AccessControlPolicy, GetBucketAclOutput, GetObjectAclOutput, Owner, PutBucketAclInput, PutObjectAclInput,

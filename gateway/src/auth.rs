@@ -12,9 +12,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_core::{Clock, Elapsed, LogIndex};
-use cairn_machine::Row;
-use cairn_machine::rows::access_key::{ACCESS_KEY_ID_BYTES_MAX, AccessKeyRow};
 use cairn_metadata::{Client, View};
+use cairn_state_machine::Row;
+use cairn_state_machine::rows::access_key::{ACCESS_KEY_ID_BYTES_MAX, AccessKeyRow};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Result, s3_error};
 
@@ -157,7 +157,7 @@ impl AccessKeys {
     }
 }
 
-fn unreadable(error: cairn_machine::RowError) -> s3s::S3Error {
+fn unreadable(error: cairn_state_machine::RowError) -> s3s::S3Error {
     tracing::error!(%error, "access keys cannot be read");
     s3_error!(InternalError)
 }

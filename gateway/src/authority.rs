@@ -28,7 +28,7 @@ pub mod policy;
 pub mod situation;
 
 use cairn_core::ClusterId;
-pub use cairn_machine::rows::owner::cluster_owner;
+pub use cairn_state_machine::rows::owner::cluster_owner;
 
 /// How a user's id is made of its key. Never changed: ids stand in rows.
 const USER_ID_CONTEXT: &str = "cairn 2026-11-21 id of a user";

@@ -33,12 +33,12 @@ pub mod versions;
 pub mod website;
 
 use cairn_core::{BucketId, BucketName};
-use cairn_machine::operation::{Guard, Operation};
-use cairn_machine::rows::bucket::BucketRow;
-use cairn_machine::rows::config::{BucketConfig, Ownership};
-use cairn_machine::rows::lock::BucketLock;
-use cairn_machine::{Outcome, Refusal, RowError};
 use cairn_metadata::{View, query};
+use cairn_state_machine::operation::{Guard, Operation};
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::config::{BucketConfig, Ownership};
+use cairn_state_machine::rows::lock::BucketLock;
+use cairn_state_machine::{Outcome, Refusal, RowError};
 use http::HeaderMap;
 use s3s::dto::{
     Bucket, BucketLocationConstraint, CreateBucketInput, CreateBucketOutput, GetBucketLocationOutput, HeadBucketOutput,

@@ -4,10 +4,10 @@
 //! anything: the request itself is judged like any other, and afterwards the browser is told whether the page that made it
 //! may see the answer.
 
-use cairn_machine::row::Row;
-use cairn_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
-use cairn_machine::rows::cors::CorsRule;
 use cairn_metadata::query;
+use cairn_state_machine::row::Row;
+use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
+use cairn_state_machine::rows::cors::CorsRule;
 use http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
     ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS,

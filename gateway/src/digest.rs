@@ -11,7 +11,7 @@ pub mod streamed;
 use ::md5::Md5;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cairn_machine::rows::object::{Checksum, ChecksumKind};
+use cairn_state_machine::rows::object::{Checksum, ChecksumKind};
 use http::HeaderMap;
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use sha1::Sha1;

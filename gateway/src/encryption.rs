@@ -20,7 +20,7 @@ pub mod said;
 use std::sync::Arc;
 
 use cairn_core::{BucketId, DataKey, Entropy};
-use cairn_machine::rows::encryption::{Encryption, KeyHolder};
+use cairn_state_machine::rows::encryption::{Encryption, KeyHolder};
 use http::HeaderMap;
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 

@@ -5,10 +5,10 @@
 
 use cairn_core::WallTime;
 use cairn_erasure::{ReadStripeError, WriteStripeError};
-use cairn_machine::rows::object::Etag;
-use cairn_machine::{Refusal, RowError};
 use cairn_metadata::{ProposeError, ReadError};
 use cairn_placement::PlaceError;
+use cairn_state_machine::rows::object::Etag;
+use cairn_state_machine::{Refusal, RowError};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use s3s::{S3Error, S3ErrorCode, s3_error};
 
@@ -289,7 +289,7 @@ mod tests {
     #[test]
     fn faults_have_the_codes_and_statuses_of_s3() {
         let etag = Etag { md5: [0; 16], parts: None };
-        let quota = Refusal::QuotaExceeded { most: 5, unit: cairn_machine::outcome::QuotaUnit::Bytes };
+        let quota = Refusal::QuotaExceeded { most: 5, unit: cairn_state_machine::outcome::QuotaUnit::Bytes };
         for (fault, code, status) in [
             (Fault::NoSuchBucket, "NoSuchBucket", 404),
             (Fault::NoSuchKey, "NoSuchKey", 404),

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use cairn_core::{Clock, ClusterId};
-use cairn_machine::rows::config::ConfigKind;
-use cairn_machine::rows::lifecycle::Day;
 use cairn_placement::Stripes;
+use cairn_state_machine::rows::config::ConfigKind;
+use cairn_state_machine::rows::lifecycle::Day;
 use http::StatusCode;
 use s3s::dto::*;
 use s3s::{S3, S3Request, S3Response, S3Result, s3_error};

@@ -23,10 +23,10 @@ pub mod part;
 pub mod part_copy;
 
 use cairn_core::{BucketId, ObjectKey};
-use cairn_machine::Refusal;
-use cairn_machine::operation::Operation;
-use cairn_machine::rows::upload::{UploadId, UploadRow};
 use cairn_metadata::query;
+use cairn_state_machine::Refusal;
+use cairn_state_machine::operation::Operation;
+use cairn_state_machine::rows::upload::{UploadId, UploadRow};
 use s3s::dto::{AbortMultipartUploadOutput, Initiator, Owner};
 
 use crate::authority::authorized::Authorized;

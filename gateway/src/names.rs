@@ -2,8 +2,8 @@
 
 use cairn_core::names::InvalidName;
 use cairn_core::{BucketName, ObjectKey, VersionId, WallTime};
-use cairn_machine::operation::VersionChoice;
-use cairn_machine::rows::object::{Checksum, ChecksumKind, Etag};
+use cairn_state_machine::operation::VersionChoice;
+use cairn_state_machine::rows::object::{Checksum, ChecksumKind, Etag};
 use s3s::dto::{
     ChecksumType, CompleteMultipartUploadOutput, CopyObjectResult, CopyPartResult, ETag, Part, Timestamp,
     UploadPartOutput,

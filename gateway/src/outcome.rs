@@ -1,6 +1,6 @@
 //! Interpreting the outcomes of proposed operations.
 
-use cairn_machine::{Outcome, Refusal};
+use cairn_state_machine::{Outcome, Refusal};
 
 use crate::fault::Fault;
 

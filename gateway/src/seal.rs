@@ -9,8 +9,8 @@ use core::fmt;
 use core::ops::ControlFlow;
 
 use cairn_core::Entropy;
-use cairn_machine::rows::access_key::AccessKeyRow;
-use cairn_machine::{Row, RowError, RowSource, Table};
+use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::{Row, RowError, RowSource, Table};
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
 use zeroize::Zeroizing;

@@ -8,10 +8,10 @@
 //! Every object that is shown is asked of S3 like by anybody without a signature, so lists and policies decide here as they do
 //! there, and a website shows nothing that is not public.
 
-use cairn_machine::row::Row;
-use cairn_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
-use cairn_machine::rows::website::{RoutingRule, Website};
 use cairn_metadata::{Client, query};
+use cairn_state_machine::row::Row;
+use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
+use cairn_state_machine::rows::website::{RoutingRule, Website};
 use http::header::{CONTENT_TYPE, HOST, LOCATION};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, request};
 use s3s::{Body, HttpResponse, S3Error, s3_error};

@@ -15,12 +15,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_core::{BucketId, ExtentId};
-use cairn_machine::Outcome;
-use cairn_machine::batch::FUNCTION_VERSION;
-use cairn_machine::operation::{NewExtent, NewPlace};
-use cairn_machine::rows::session::SessionKind;
 use cairn_metadata::{Client, MetadataNode};
 use cairn_oplog::LogRecord;
+use cairn_state_machine::Outcome;
+use cairn_state_machine::batch::FUNCTION_VERSION;
+use cairn_state_machine::operation::{NewExtent, NewPlace};
+use cairn_state_machine::rows::session::SessionKind;
 use node::COPIES;
 
 /// A lone object of 4 KiB travels in its commit; of a crowd only the names do.

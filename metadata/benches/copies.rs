@@ -13,10 +13,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_core::{BucketId, ExtentId};
-use cairn_machine::Outcome;
-use cairn_machine::operation::{NewExtent, NewPlace};
-use cairn_machine::rows::session::SessionKind;
 use cairn_metadata::Client;
+use cairn_state_machine::Outcome;
+use cairn_state_machine::operation::{NewExtent, NewPlace};
+use cairn_state_machine::rows::session::SessionKind;
 
 const CLIENTS: usize = 64;
 const TURNS: usize = 8;

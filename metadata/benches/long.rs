@@ -14,15 +14,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_core::{BucketId, DriveId, ExtentId, Geometry, ObjectKey, StripeId, StripeShape};
-use cairn_machine::operation::{ChosenPart, Conditions, NewContent, NewExtent, NewPlace, VersionChoice};
-use cairn_machine::rows::manifest::{ManifestId, ManifestRow, RetirementRow};
-use cairn_machine::rows::object::{ContentHeaders, Etag};
-use cairn_machine::rows::profile::ProfileId;
-use cairn_machine::rows::session::SessionKind;
-use cairn_machine::rows::stripe::PlacedChunk;
-use cairn_machine::rows::upload::{UploadId, UploadRetirementRow};
-use cairn_machine::{Operation, Outcome, Row, RowSource, Table};
 use cairn_metadata::{Client, View};
+use cairn_state_machine::operation::{ChosenPart, Conditions, NewContent, NewExtent, NewPlace, VersionChoice};
+use cairn_state_machine::rows::manifest::{ManifestId, ManifestRow, RetirementRow};
+use cairn_state_machine::rows::object::{ContentHeaders, Etag};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::rows::stripe::PlacedChunk;
+use cairn_state_machine::rows::upload::{UploadId, UploadRetirementRow};
+use cairn_state_machine::{Operation, Outcome, Row, RowSource, Table};
 
 /// Extents of one part: a page of its manifest.
 const EXTENTS: u32 = 128;
@@ -141,7 +141,7 @@ impl Long<'_> {
         }
         let view = self.client.read().await.expect("a view");
         let chosen = (1..=parts).map(|number| {
-            let row = cairn_machine::rows::upload::PartRow::get(&view, &(upload, number)).expect("rows are read");
+            let row = cairn_state_machine::rows::upload::PartRow::get(&view, &(upload, number)).expect("rows are read");
             ChosenPart { number, version: row.expect("it was put").version }
         });
         (upload, chosen.collect())

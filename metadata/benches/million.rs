@@ -15,13 +15,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cairn_core::units::STRIPE_EXTENTS_MAX;
 use cairn_core::{BucketId, DriveId, ExtentId, Geometry, StripeId, StripeShape};
-use cairn_machine::audit::Audit;
-use cairn_machine::operation::{NewExtent, NewPlace};
-use cairn_machine::rows::session::SessionKind;
-use cairn_machine::rows::stripe::PlacedChunk;
-use cairn_machine::{Operation, Outcome, RowError, RowSource};
 use cairn_metadata::query::{ListRequest, ListStart, list};
 use cairn_metadata::{Client, MetadataNode, MetadataStatus, View};
+use cairn_state_machine::audit::Audit;
+use cairn_state_machine::operation::{NewExtent, NewPlace};
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::rows::stripe::PlacedChunk;
+use cairn_state_machine::{Operation, Outcome, RowError, RowSource};
 
 /// Keys of the small bucket, which pages of the large one are compared with.
 const FEW: u64 = 10_000;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_core::follow::{Receiver, Sender};
-use cairn_machine::{Outcome, Table};
+use cairn_state_machine::{Outcome, Table};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 

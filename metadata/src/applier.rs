@@ -9,8 +9,8 @@
 use std::sync::Arc;
 
 use cairn_core::LogIndex;
-use cairn_machine::rows::cluster::ClusterRow;
-use cairn_machine::{FUNCTION_NEVER_RAISED, Outcome, Row, RowError, RowSource, Table};
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::{FUNCTION_NEVER_RAISED, Outcome, Row, RowError, RowSource, Table};
 
 use crate::applied::{Applied, Step};
 use crate::config::NodeConfig;
@@ -47,7 +47,7 @@ pub(crate) struct Applier {
 
 impl Applier {
     /// Over rows that stand where `applied` says.
-    pub(crate) fn new(rows: cairn_rows::Rows, applied: Arc<Applied>, config: Arc<NodeConfig>) -> Self {
+    pub(crate) fn new(rows: cairn_lsm::Rows, applied: Arc<Applied>, config: Arc<NodeConfig>) -> Self {
         let judge = Judge { rows, applied, config };
         Self { foresight: Arc::new(Foresight::new(judge.clone())), judge }
     }

@@ -11,9 +11,9 @@
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
 
-use cairn_machine::batch::AUTHOR_BYTES_MAX;
-use cairn_machine::operation::ProfileChange;
-use cairn_machine::{Author, Operation};
+use cairn_state_machine::batch::AUTHOR_BYTES_MAX;
+use cairn_state_machine::operation::ProfileChange;
+use cairn_state_machine::{Author, Operation};
 
 tokio::task_local! {
     static AUTHORSHIP: Authorship;
@@ -109,7 +109,7 @@ fn of_operations(operations: &[Operation], each: &[Option<Arc<str>>]) -> Option<
 #[cfg(test)]
 mod tests {
     use cairn_core::{SessionId, StripeId, WriteId};
-    use cairn_machine::rows::profile::ProfileId;
+    use cairn_state_machine::rows::profile::ProfileId;
 
     use super::*;
 

@@ -7,8 +7,8 @@ mod renewal;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_core::{LogIndex, SessionId, WallTime};
-use cairn_machine::rows::session::{SessionKind, SessionRow};
-use cairn_machine::{Operation, Outcome, Row};
+use cairn_state_machine::rows::session::{SessionKind, SessionRow};
+use cairn_state_machine::{Operation, Outcome, Row};
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_core::NodeId;
 use cairn_core::units::{GIB, MIB};
 use cairn_journal::files::reserve::Reserves;
-use cairn_machine::FUNCTION_VERSION;
+use cairn_state_machine::FUNCTION_VERSION;
 
 use crate::applied::Pressure;
 use crate::peers::{NoPeers, Peers};

@@ -1,7 +1,7 @@
 //! What can go wrong, by what the caller does about it.
 
 use cairn_core::{DriveId, SessionId};
-use cairn_machine::Refusal;
+use cairn_state_machine::Refusal;
 
 use crate::raft::FormatError;
 

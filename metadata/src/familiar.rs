@@ -15,7 +15,7 @@ use std::sync::{PoisonError, RwLock};
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
-use cairn_machine::Table;
+use cairn_state_machine::Table;
 
 use crate::applied::Effect;
 

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use cairn_core::follow::Sender;
 use cairn_core::{LogIndex, SessionId};
-use cairn_machine::row::table_end;
-use cairn_machine::rows::session::SessionRow;
-use cairn_machine::{Operation, Row, RowError, RowSource};
+use cairn_state_machine::row::table_end;
+use cairn_state_machine::rows::session::SessionRow;
+use cairn_state_machine::{Operation, Row, RowError, RowSource};
 use core::ops::ControlFlow;
 
 use crate::expiry::Expiry;

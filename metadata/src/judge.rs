@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use cairn_core::LogIndex;
-use cairn_machine::{ApplyError, Batch, Outcome, apply};
-use cairn_rows::{Rows, View};
+use cairn_lsm::{Rows, View};
+use cairn_state_machine::{ApplyError, Batch, Outcome, apply};
 
 use crate::applied::{Applied, Chained, Effect};
 use crate::applier::{rows_failed, too_new};

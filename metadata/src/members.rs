@@ -11,7 +11,7 @@
 //! short.
 
 use cairn_core::NodeId;
-use cairn_machine::{Operation, Outcome, Refusal};
+use cairn_state_machine::{Operation, Outcome, Refusal};
 use futures::future::BoxFuture;
 
 use crate::client::Client;

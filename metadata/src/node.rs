@@ -7,11 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::follow::{self, follow};
 use cairn_core::{Clock, Entropy, LogIndex, SessionId, WallTime};
-use cairn_machine::rows::cluster::ClusterRow;
-use cairn_machine::rows::session::SessionKind;
-use cairn_machine::{Operation, Outcome, Refusal, Row};
+use cairn_lsm::{Rows, RowsOptions, RunSet};
 use cairn_oplog::{OpLog, Recovered};
-use cairn_rows::{Rows, RowsOptions, RunSet};
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::{Operation, Outcome, Refusal, Row};
 use futures::future::BoxFuture;
 
 use crate::applied::Applied;
@@ -328,7 +328,7 @@ impl MetadataNode {
 
     /// The rows that this node has applied, however old they are. Needs neither a session nor a quorum, and does not hold back
     /// garbage collection: for diagnostics only.
-    pub fn local_rows(&self) -> impl cairn_machine::RowSource + use<> {
+    pub fn local_rows(&self) -> impl cairn_state_machine::RowSource + use<> {
         RowsAt(self.inner.rows.view())
     }
 

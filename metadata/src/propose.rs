@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::{Clock, LogIndex};
-use cairn_machine::{Operation, Outcome, Refusal, RequestId};
+use cairn_state_machine::{Operation, Outcome, Refusal, RequestId};
 use minicbor::{Decode, Encode};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};

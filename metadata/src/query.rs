@@ -21,7 +21,7 @@ mod uploads;
 mod versions;
 
 #[cfg(doc)]
-use cairn_machine::RowSource;
+use cairn_state_machine::RowSource;
 
 pub use buckets::{bucket_by_name, buckets};
 pub use listing::{ListEntry, ListPage, ListRequest, ListStart, list};

@@ -3,8 +3,8 @@
 //! Only what is applied is read: an entry that is not committed yet may still be replaced by another one.
 
 use cairn_core::{LogIndex, NodeId};
-use cairn_machine::Batch;
 use cairn_oplog::OpLogError;
+use cairn_state_machine::Batch;
 
 use crate::node::MetadataNode;
 use crate::raft::{KeptEntry, Position, kept_entry};

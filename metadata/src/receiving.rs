@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::NodeId;
-use cairn_rows::{Incoming, Receiving, RowsError, RunId, RunRef, RunSet};
+use cairn_lsm::{Incoming, Receiving, RowsError, RunId, RunRef, RunSet};
 use minicbor::bytes::ByteArray;
 use minicbor::{Decode, Encode};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_core::LogIndex;
-use cairn_machine::{Outcome, Refusal};
+use cairn_state_machine::{Outcome, Refusal};
 
 /// How many refusals are remembered: some MiB of them at most, and far more than an hour's worth of an ordinary day.
 const REFUSALS_MAX: usize = 65_536;

@@ -20,9 +20,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_core::LogIndex;
-use cairn_machine::rows::topology::VoterRow;
-use cairn_machine::{Operation, Row};
-use cairn_rows::RowsError;
+use cairn_lsm::RowsError;
+use cairn_state_machine::rows::topology::VoterRow;
+use cairn_state_machine::{Operation, Row};
 
 use crate::config::HistoryPolicy;
 use crate::history;

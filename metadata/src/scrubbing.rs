@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::follow::Receiver;
-use cairn_rows::{Rows, RowsError, RunId};
+use cairn_lsm::{Rows, RowsError, RunId};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

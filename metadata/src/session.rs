@@ -6,7 +6,7 @@ pub(crate) mod window;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_core::{LogIndex, SessionId, WriteId};
-use cairn_machine::rows::session::SessionKind;
+use cairn_state_machine::rows::session::SessionKind;
 
 use marks::{Marks, Published};
 use window::Window;

@@ -17,9 +17,9 @@ use std::time::Duration;
 use cairn_core::follow::Receiver;
 use cairn_core::units::{KIB, MIB};
 use cairn_journal::files::reserve::{LOG_SHARE_BYTES, Reserve, Reserves};
-use cairn_machine::rows::cluster::ClusterRow;
-use cairn_machine::rows::topology::NodeRow;
-use cairn_machine::{Operation, Row, RowError};
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::topology::NodeRow;
+use cairn_state_machine::{Operation, Row, RowError};
 use futures::future::join_all;
 
 use crate::config::RunPlaces;

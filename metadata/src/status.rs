@@ -26,7 +26,7 @@ pub struct MetadataStatus {
     /// The log begins behind this entry.
     pub purged_index: LogIndex,
     /// How the rows are kept.
-    pub rows: cairn_rows::RowsStats,
+    pub rows: cairn_lsm::RowsStats,
     /// Who takes part, as far as it knows.
     pub members: Vec<MemberStatus>,
     /// How long ago each other member answered this one last; nothing where this one does not lead.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
-use cairn_machine::{RowError, RowSource, Walk};
+use cairn_state_machine::{RowError, RowSource, Walk};
 
 use crate::familiar::Familiar;
 use crate::node::Inner as Node;
@@ -85,7 +85,7 @@ impl Drop for Registration {
 
 /// The rows at one index, as the state machine reads them.
 #[derive(Debug)]
-pub(crate) struct RowsAt(pub(crate) cairn_rows::View);
+pub(crate) struct RowsAt(pub(crate) cairn_lsm::View);
 
 impl RowSource for RowsAt {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowError> {
@@ -107,7 +107,7 @@ impl RowSource for RowsAt {
 }
 
 /// Keeps its place in each run and in the overlay, so that a short leap looks nothing up anew.
-struct RowsWalk(cairn_rows::Cursor);
+struct RowsWalk(cairn_lsm::Cursor);
 
 impl Walk for RowsWalk {
     fn next_row(&mut self) -> Result<Option<(Bytes, Bytes)>, RowError> {
@@ -119,6 +119,6 @@ impl Walk for RowsWalk {
     }
 }
 
-fn unreadable(error: cairn_rows::RowsError) -> RowError {
+fn unreadable(error: cairn_lsm::RowsError) -> RowError {
     RowError::Storage(error.into())
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::WallTime;
-use cairn_machine::Operation;
+use cairn_state_machine::Operation;
 use futures::future::join_all;
 use minicbor::{Decode, Encode};
 

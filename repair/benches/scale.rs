@@ -19,14 +19,14 @@ use cairn_core::{
     ChunkError, ChunkHead, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, Drives, Geometry, LogIndex, NodeId,
     Ring, RingDrive, SessionId, StripeId, StripeShape, WallTime, WriteId,
 };
-use cairn_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_machine::rows::stripe::{PlacedChunk, StripeRow};
-use cairn_machine::rows::topology::{DriveRow, DriveState, NodeRow};
-use cairn_machine::{MapRows, Row, RowError, RowSource, Table};
 use cairn_repair::RepairConfig;
 use cairn_repair::census::{self, Census, Scope};
 use cairn_repair::jobs::JobKind;
 use cairn_repair::sightings::Sightings;
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
+use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
+use cairn_state_machine::{MapRows, Row, RowError, RowSource, Table};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 

@@ -27,12 +27,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use cairn_core::{ChunkName, DriveId, Drives, Geometry, Ring, StripeId, WallTime, WriteId};
-use cairn_machine::row::{Row, Table, table_end};
-use cairn_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_machine::rows::stripe::{StripeLiveRow, StripeRow};
-use cairn_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
-use cairn_machine::{RowError, RowSource};
 use cairn_metadata::query;
+use cairn_state_machine::row::{Row, Table, table_end};
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
+use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
+use cairn_state_machine::{RowError, RowSource};
 use futures::future::join_all;
 
 use self::garbage::{Garbage, REMEMBERED_MAX};

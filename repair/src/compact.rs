@@ -29,9 +29,9 @@ use cairn_core::stripe::LARGE_BLOCK_BYTES;
 use cairn_core::units::KIB;
 use cairn_core::{Clock, LogIndex, StripeId};
 use cairn_erasure::{ChunkPlace, StripePlaces};
-use cairn_machine::rows::stripe::{StripeLiveRow, StripeRow};
-use cairn_machine::{Row, RowError, RowSource, Table};
 use cairn_placement::{PlaceError, Stripes};
+use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
+use cairn_state_machine::{Row, RowError, RowSource, Table};
 use tokio_util::sync::CancellationToken;
 
 use crate::census::{drive_states, scan_table, stripe_page};
@@ -337,8 +337,8 @@ impl Compaction {
 mod tests {
     use cairn_core::units::MIB;
     use cairn_core::{DriveId, SessionId, StripeShape, WriteId};
-    use cairn_machine::MapRows;
-    use cairn_machine::rows::stripe::PlacedChunk;
+    use cairn_state_machine::MapRows;
+    use cairn_state_machine::rows::stripe::PlacedChunk;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_core::units::MIB;
-use cairn_machine::rows::lifecycle::Day;
+use cairn_state_machine::rows::lifecycle::Day;
 
 /// How the daemon goes about it.
 #[derive(Debug, Clone)]

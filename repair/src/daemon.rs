@@ -17,11 +17,11 @@ use std::time::Duration;
 
 use cairn_core::{Clock, Drives, follow};
 use cairn_erasure::{CodingPool, StripeReader};
-use cairn_machine::operation::RepairOrder;
-use cairn_machine::rows::repair::RepairWishesRow;
-use cairn_machine::{Operation, Row};
 use cairn_metadata::Client;
 use cairn_placement::Stripes;
+use cairn_state_machine::operation::RepairOrder;
+use cairn_state_machine::rows::repair::RepairWishesRow;
+use cairn_state_machine::{Operation, Row};
 use futures::FutureExt;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use cairn_core::{ChunkName, DriveId, LogIndex, StripeId, WriteId};
-use cairn_machine::rows::stripe::StripeRow;
-use cairn_machine::{Row, RowError, RowSource};
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::{Row, RowError, RowSource};
 use tokio::sync::Notify;
 
 /// How much is known at most, at some 70 bytes each. What does not fit is found again, by the next reader or the next scrub.
@@ -106,8 +106,8 @@ pub(crate) fn named(
 #[cfg(test)]
 mod tests {
     use cairn_core::{Geometry, SessionId, StripeShape};
-    use cairn_machine::MapRows;
-    use cairn_machine::rows::stripe::PlacedChunk;
+    use cairn_state_machine::MapRows;
+    use cairn_state_machine::rows::stripe::PlacedChunk;
 
     use super::*;
 

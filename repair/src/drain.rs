@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use cairn_core::geometry::POSITIONS_MAX;
 use cairn_core::{Clock, DriveId, Drives, Geometry, NodeId, Ring, RingDrive, SessionId, StripeId, WriteId};
-use cairn_machine::rows::stripe::StripeRow;
-use cairn_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
-use cairn_machine::{Row, RowError, RowSource};
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
+use cairn_state_machine::{Row, RowError, RowSource};
 
 use crate::census::{drive_states, standard, stripe_page};
 use crate::room::spare_bytes;

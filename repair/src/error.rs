@@ -1,9 +1,9 @@
 //! Why a pass could not go on. The next one begins from the rows again, so nothing is lost by stopping.
 
 use cairn_core::{ChunkError, DriveId, StripeId};
-use cairn_machine::{Refusal, RowError};
 use cairn_metadata::{ProposeError, ReadError};
 use cairn_placement::PlaceError;
+use cairn_state_machine::{Refusal, RowError};
 
 use crate::pace::Halted;
 

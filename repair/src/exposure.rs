@@ -17,7 +17,7 @@ pub mod walk;
 use std::collections::BTreeMap;
 
 use cairn_core::{ChunkName, DriveId, StripeId, WallTime};
-use cairn_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::stripe::StripeRow;
 
 /// The most single chunks that are remembered as gone: some MiB. Of more it is said that there are more.
 const CHUNKS_MAX: usize = 65_536;
@@ -149,7 +149,7 @@ impl Away {
 #[cfg(test)]
 pub(crate) mod tests {
     use cairn_core::{SessionId, StripeShape, WriteId};
-    use cairn_machine::rows::stripe::PlacedChunk;
+    use cairn_state_machine::rows::stripe::PlacedChunk;
 
     use super::*;
 

@@ -2,9 +2,9 @@
 //! never by a time stamp, so a daemon that died is followed once its session has expired.
 
 use cairn_core::{LogIndex, NodeId, SessionId};
-use cairn_machine::rows::session::{Lease, LeaseRow, SessionRow};
-use cairn_machine::{Operation, Outcome, Row, RowError, RowSource};
 use cairn_metadata::Client;
+use cairn_state_machine::rows::session::{Lease, LeaseRow, SessionRow};
+use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
 use serde::Serialize;
 
 use crate::error::RepairError;
@@ -65,8 +65,8 @@ pub(crate) async fn take(client: &Client) -> Result<Leadership, RepairError> {
 
 #[cfg(test)]
 mod tests {
-    use cairn_machine::MapRows;
-    use cairn_machine::rows::session::SessionKind;
+    use cairn_state_machine::MapRows;
+    use cairn_state_machine::rows::session::SessionKind;
 
     use super::*;
 

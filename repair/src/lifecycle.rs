@@ -15,17 +15,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::{BucketId, Clock, ObjectKey, VersionId, WallTime};
-use cairn_machine::operation::{Conditions, EtagCondition, VersionChoice};
-use cairn_machine::row::Table;
-use cairn_machine::rows::bucket::{BucketRow, Versioning};
-use cairn_machine::rows::config::{BucketConfig, BucketConfigRow};
-use cairn_machine::rows::lifecycle::{Day, LifecycleRule, Looks, Seen, newest_goes, older_goes, upload_goes};
-use cairn_machine::rows::object::ObjectRow;
-use cairn_machine::{Operation, Outcome, Row, RowError, RowSource};
 use cairn_metadata::Client;
 use cairn_metadata::query::{
     self, UploadsEntry, UploadsRequest, UploadsStart, VersionEntry, VersionRequest, VersionStart,
 };
+use cairn_state_machine::operation::{Conditions, EtagCondition, VersionChoice};
+use cairn_state_machine::row::Table;
+use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
+use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow};
+use cairn_state_machine::rows::lifecycle::{Day, LifecycleRule, Looks, Seen, newest_goes, older_goes, upload_goes};
+use cairn_state_machine::rows::object::ObjectRow;
+use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
 use tokio_util::sync::CancellationToken;
 
 use crate::error::RepairError;
@@ -292,7 +292,7 @@ fn is_alone(rows: &impl RowSource, bucket: BucketId, key: &ObjectKey, version: V
 
 #[cfg(test)]
 mod tests {
-    use cairn_machine::rows::lifecycle::LifecycleFilter;
+    use cairn_state_machine::rows::lifecycle::LifecycleFilter;
 
     use super::*;
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use cairn_core::latency::{Foreground, Waits};
 use cairn_core::{Clock, Elapsed};
-use cairn_machine::rows::repair::RepairWishesRow;
+use cairn_state_machine::rows::repair::RepairWishesRow;
 use serde::{Deserialize, Serialize};
 
 use self::governor::{ANSWERS_MIN, FLOOR_WITHOUT_MARGIN, Governor, Second};

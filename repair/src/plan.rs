@@ -8,7 +8,7 @@ use std::time::Duration;
 use cairn_core::stripe::LARGE_BLOCK_BYTES;
 use cairn_core::units::{MIB, STRIPE_EXTENTS_MAX};
 use cairn_core::{ChunkName, DriveId, Geometry, StripeId};
-use cairn_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::stripe::StripeRow;
 
 pub use relocation::Relocation;
 
@@ -300,7 +300,7 @@ pub fn check(plan: &Plan) -> Result<(), UnsoundPlan> {
 #[cfg(test)]
 mod tests {
     use cairn_core::{Geometry, SessionId, StripeShape, WriteId};
-    use cairn_machine::rows::stripe::PlacedChunk;
+    use cairn_state_machine::rows::stripe::PlacedChunk;
 
     use super::relocation::Leaving;
     use super::*;

@@ -1,13 +1,13 @@
 //! A summary, by session, of the quarantined chunks that a scan of the drives has found. The state machine decides which
-//! chunks are quarantined and refuses to condemn them; see [`cairn_machine::rows::quarantine`].
+//! chunks are quarantined and refuses to condemn them; see [`cairn_state_machine::rows::quarantine`].
 
 use std::collections::BTreeMap;
 
 use cairn_core::{SessionId, WriteId};
-use cairn_machine::rows::quarantine::{QuarantineReason, QuarantineRow, quarantine_reason};
-use cairn_machine::rows::session::SessionRow;
-use cairn_machine::{Operation, Outcome, Row, RowError, RowSource};
 use cairn_metadata::Client;
+use cairn_state_machine::rows::quarantine::{QuarantineReason, QuarantineRow, quarantine_reason};
+use cairn_state_machine::rows::session::SessionRow;
+use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
 
 use crate::error::RepairError;
 
@@ -109,8 +109,8 @@ pub async fn suspect_rollback(client: &Client) -> Result<(), RepairError> {
 
 #[cfg(test)]
 mod tests {
-    use cairn_machine::MapRows;
-    use cairn_machine::rows::quarantine::EndedSessionRow;
+    use cairn_state_machine::MapRows;
+    use cairn_state_machine::rows::quarantine::EndedSessionRow;
 
     use super::*;
 

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_core::{DriveId, Drives, NodeId, Ring, StripeId};
-use cairn_machine::rows::stripe::StripeRow;
-use cairn_machine::rows::topology::{DriveRow, DriveState};
-use cairn_machine::{RowError, RowSource};
 use cairn_metadata::Client;
 use cairn_placement::Topology;
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::topology::{DriveRow, DriveState};
+use cairn_state_machine::{RowError, RowSource};
 use serde::{Deserialize, Serialize};
 
 use crate::census::{drive_states, stripe_page};
@@ -175,7 +175,7 @@ impl RebalancePlan {
 #[cfg(test)]
 mod tests {
     use cairn_core::{Geometry, LogIndex, RingDrive, SessionId, StripeShape, WallTime, WriteId};
-    use cairn_machine::rows::stripe::PlacedChunk;
+    use cairn_state_machine::rows::stripe::PlacedChunk;
 
     use super::*;
 

@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_core::{DriveId, Geometry, WallTime};
-use cairn_machine::rows::profile::ProfileId;
-use cairn_machine::rows::stripe::StripeRow;
-use cairn_machine::rows::topology::{DriveRow, DriveState};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 
 use crate::config::RepairConfig;
 

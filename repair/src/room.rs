@@ -6,7 +6,7 @@
 use cairn_core::chunk_store::DriveHealth;
 use cairn_core::units::{GIB, MIB};
 use cairn_core::{DriveId, Drives};
-use cairn_machine::rows::topology::DriveState;
+use cairn_state_machine::rows::topology::DriveState;
 
 /// This fraction of each drive is left to clients, who need space while old chunks wait for garbage collection.
 const MARGIN_PART: u64 = 16;

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use cairn_core::{DriveId, Elapsed, LogIndex, WallTime};
-use cairn_machine::rows::topology::DriveRow;
+use cairn_state_machine::rows::topology::DriveRow;
 
 /// When each drive was first seen as it is.
 #[derive(Debug, Clone, Default)]
@@ -47,7 +47,7 @@ mod tests {
     use std::time::Duration;
 
     use cairn_core::NodeId;
-    use cairn_machine::rows::topology::DriveState;
+    use cairn_state_machine::rows::topology::DriveState;
 
     use super::*;
 

@@ -22,10 +22,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::{Clock, DriveId, Drives, Elapsed, Geometry, NodeId, follow};
-use cairn_machine::row::Table;
-use cairn_machine::rows::topology::{DriveRow, DriveState, NodeRow};
-use cairn_machine::{Operation, Outcome, Row, RowError, RowSource};
 use cairn_metadata::Client;
+use cairn_state_machine::row::Table;
+use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
+use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 

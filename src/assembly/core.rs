@@ -9,10 +9,10 @@ use cairn_core::{ClusterId, DriveId, Geometry, NodeId};
 use cairn_journal::Shell;
 use cairn_journal::files::impatient::ImpatientFiles;
 use cairn_journal::files::reserve::Reserves;
-use cairn_machine::FUNCTION_VERSION;
+use cairn_lsm::RowsOptions;
 use cairn_metadata::{MetadataNode, NoPeers, NodeConfig, Peers, SessionPolicy, Standing, Work};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, Orders, VoterId, copies_wanted};
-use cairn_rows::RowsOptions;
+use cairn_state_machine::FUNCTION_VERSION;
 use cairn_storage_node::{DirError, DriveDir, Formation, Identity, Inspect, Slot, require_capacity};
 
 use crate::assembly::Parts;

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use cairn_core::{DriveId, NodeId};
 use cairn_journal::files::reserve::{Reserve, Reserves};
-use cairn_machine::row::{Row, Table, table_end};
-use cairn_machine::rows::profile::ProfileRow;
-use cairn_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
-use cairn_machine::{RowError, RowSource};
 use cairn_metadata::{Client, MetadataNode, RunPlaces};
 use cairn_oplog::{ChangeError, LogDrive, OpLog, RosterChange, copies_wanted};
 use cairn_repair::census::drive_states;
+use cairn_state_machine::row::{Row, Table, table_end};
+use cairn_state_machine::rows::profile::ProfileRow;
+use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
+use cairn_state_machine::{RowError, RowSource};
 use cairn_storage_node::DriveDir;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;

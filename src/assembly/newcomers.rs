@@ -12,13 +12,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairn_core::{ClusterId, DriveId, Drives, Geometry, NodeId};
-use cairn_machine::row::Row;
-use cairn_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_machine::rows::topology::{DriveLedgerRow, DriveState};
-use cairn_machine::{Operation, Outcome};
 use cairn_metadata::Client;
 use cairn_repair::census::drive_states;
 use cairn_repair::damage::Damage;
+use cairn_state_machine::row::Row;
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState};
+use cairn_state_machine::{Operation, Outcome};
 use cairn_storage_node::{DirError, Drive, DriveDir, Enlistment, FailedDrive, Formation, Identity, Inspect, OpenError};
 use serde::{Deserialize, Serialize};
 

@@ -11,11 +11,11 @@ use std::time::Duration;
 use cairn_core::Geometry;
 use cairn_gateway::SecretSealer;
 use cairn_gateway::seal::OpenError;
-use cairn_machine::row::{Row, Table};
-use cairn_machine::rows::access_key::AccessKeyRow;
-use cairn_machine::rows::session::SessionKind;
-use cairn_machine::{Operation, Outcome, RowSource};
 use cairn_metadata::{Client, StartError};
+use cairn_state_machine::row::{Row, Table};
+use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::{Operation, Outcome, RowSource};
 use minicbor::bytes::ByteVec;
 
 use crate::assembly::Parts;

@@ -7,12 +7,12 @@ use std::time::Duration;
 use cairn_cluster::RemoteDrive;
 use cairn_core::units::GIB;
 use cairn_core::{ChunkStore as _, DriveId, Geometry, NodeId};
-use cairn_machine::operation::{DriveMove, Location, NewDrive};
-use cairn_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeRow};
-use cairn_machine::{Operation, Outcome, Row};
 use cairn_metadata::Client;
 use cairn_repair::census::drive_states;
+use cairn_state_machine::operation::{DriveMove, Location, NewDrive};
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeRow};
+use cairn_state_machine::{Operation, Outcome, Row};
 use cairn_storage_node::DriveDir;
 
 use crate::assembly::Beginning;

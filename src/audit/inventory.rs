@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use cairn_core::chunk_store::RangeDigester;
 use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, StripeId, WriteId};
-use cairn_machine::row::{Row, Table, table_end};
-use cairn_machine::rows::garbage::GarbageRow;
-use cairn_machine::rows::stripe::StripeRow;
-use cairn_machine::{RowError, RowSource};
 use cairn_repair::quarantine::Quarantine;
+use cairn_state_machine::row::{Row, Table, table_end};
+use cairn_state_machine::rows::garbage::GarbageRow;
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::{RowError, RowSource};
 use futures::future::join_all;
 
 use super::{Imbalance, Inventory};

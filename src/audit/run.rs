@@ -4,11 +4,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cairn_core::{Clock, DriveId, Drives, Elapsed};
-use cairn_machine::audit::{Audit, Balance};
-use cairn_machine::row::{Row, Table};
-use cairn_machine::rows::topology::{DriveRow, DriveState};
-use cairn_machine::{RowError, RowSource};
 use cairn_metadata::{Client, ReadError, View};
+use cairn_state_machine::audit::{Audit, Balance};
+use cairn_state_machine::row::{Row, Table};
+use cairn_state_machine::rows::topology::{DriveRow, DriveState};
+use cairn_state_machine::{RowError, RowSource};
 use tokio::sync::watch;
 
 use super::inventory::Comparison;
@@ -205,8 +205,8 @@ fn report(balance: Balance, states: &[(DriveId, DriveRow)], names: &Names, index
             inventory: None,
         }
     });
-    let told = |imbalance: cairn_machine::audit::Imbalance| {
-        let cairn_machine::audit::Imbalance { of, kept, counted } = imbalance;
+    let told = |imbalance: cairn_state_machine::audit::Imbalance| {
+        let cairn_state_machine::audit::Imbalance { of, kept, counted } = imbalance;
         Imbalance { of, kept, counted }
     };
     Report {

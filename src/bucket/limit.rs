@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use cairn_core::clock::SystemClock;
 use cairn_gateway::authority::user_id;
-use cairn_machine::rows::access_key::AccessKeyRow;
-use cairn_machine::rows::cluster::ClusterRow;
-use cairn_machine::rows::owner::{EVERY_OWNER, OwnerRow};
-use cairn_machine::{Operation, Outcome, Refusal, Row, RowError};
 use cairn_metadata::{Client, ProposeError, ReadError};
+use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::owner::{EVERY_OWNER, OwnerRow};
+use cairn_state_machine::{Operation, Outcome, Refusal, Row, RowError};
 use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 

@@ -1,9 +1,9 @@
 //! How much a bucket may hold at most. The log refuses the write that would pass it, so the limit is exact; what is here only says it.
 
 use cairn_core::BucketName;
-use cairn_machine::rows::bucket::Quota;
-use cairn_machine::{Operation, Outcome};
 use cairn_metadata::{Client, query};
+use cairn_state_machine::rows::bucket::Quota;
+use cairn_state_machine::{Operation, Outcome};
 
 use super::{Bucket, one};
 

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cairn_bench::quantity::{parse_size, parse_time};
-use cairn_bench::{Mix, Plan, Workload};
+use cairn_loadgen::quantity::{parse_size, parse_time};
+use cairn_loadgen::{Mix, Plan, Workload};
 use clap::{Args, ValueEnum};
 
 /// What is asked of the server.

@@ -114,7 +114,7 @@ impl NodeArgs {
             master_keys: None,
             form: false,
             clock_ahead: 0,
-            function: cairn_machine::FUNCTION_VERSION,
+            function: cairn_state_machine::FUNCTION_VERSION,
             until_input_ends: false,
         }
     }

@@ -1,6 +1,6 @@
 //! What can be typed about where data is and how sound it is.
 
-use cairn_bench::quantity::parse_size;
+use cairn_loadgen::quantity::parse_size;
 use clap::{Args, Subcommand};
 
 use super::AdminArgs;

@@ -1,6 +1,6 @@
 //! What can be typed to say how much a bucket may hold.
 
-use cairn_bench::quantity::parse_size;
+use cairn_loadgen::quantity::parse_size;
 use clap::Args;
 
 use crate::cli::AdminArgs;

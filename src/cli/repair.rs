@@ -1,6 +1,6 @@
 //! What can be ordered of repair.
 
-use cairn_bench::quantity::parse_size;
+use cairn_loadgen::quantity::parse_size;
 use clap::{Args, Subcommand};
 
 use super::AdminArgs;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use cairn_core::{BucketId, LogIndex, SessionId};
-use cairn_machine::rows::bucket::{BucketRow, made_at, made_by};
-use cairn_machine::rows::session::{SessionKind, SessionRow};
-use cairn_machine::{Batch, Operation, Proposal, Row, RowError};
 use cairn_metadata::{Client, LogContent, LogEntry, LogReadError, MetadataNode, View};
+use cairn_state_machine::rows::bucket::{BucketRow, made_at, made_by};
+use cairn_state_machine::rows::session::{SessionKind, SessionRow};
+use cairn_state_machine::{Batch, Operation, Proposal, Row, RowError};
 
 use super::{Asked, Change, Effect, Page};
 use crate::calendar;

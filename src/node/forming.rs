@@ -9,7 +9,7 @@ use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_journal::Shell;
 use cairn_journal::files::real::RealFiles;
-use cairn_rows::MemoryOverlays;
+use cairn_lsm::MemoryOverlays;
 use cairn_storage_node::enlistment::Progress;
 use cairn_storage_node::{Enlistment, Formation, Membership};
 

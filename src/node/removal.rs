@@ -9,10 +9,10 @@
 
 use cairn_cluster::Standing;
 use cairn_core::{DriveId, NodeId};
-use cairn_machine::row::{Row, Table};
-use cairn_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState, VoterRow};
-use cairn_machine::{Operation, Outcome, RowError, RowSource};
 use cairn_repair::census::drive_states;
+use cairn_state_machine::row::{Row, Table};
+use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState, VoterRow};
+use cairn_state_machine::{Operation, Outcome, RowError, RowSource};
 use serde::{Deserialize, Serialize};
 
 use crate::admin::Admin;
@@ -106,7 +106,7 @@ fn members(rows: &impl RowSource, node: NodeId) -> Result<Vec<u64>, RowError> {
         std::ops::ControlFlow::Continue(())
     })?;
     // The first voter was never admitted: only its node's row names it.
-    let seat = cairn_machine::rows::topology::NodeRow::get(rows, &node)?.and_then(|row| row.voter);
+    let seat = cairn_state_machine::rows::topology::NodeRow::get(rows, &node)?.and_then(|row| row.voter);
     members.extend(seat.filter(|seat| !members.contains(seat)));
     Ok(members)
 }

@@ -13,13 +13,13 @@ use std::ops::ControlFlow;
 
 use cairn_cluster::Standing;
 use cairn_core::{DriveId, Geometry, NodeId};
-use cairn_machine::row::{Row, Table, table_end};
-use cairn_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_machine::rows::stripe::StripeRow;
-use cairn_machine::rows::topology::DriveState;
-use cairn_machine::{RowError, RowSource};
 use cairn_metadata::View;
 use cairn_repair::census::drive_states;
+use cairn_state_machine::row::{Row, Table, table_end};
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::topology::DriveState;
+use cairn_state_machine::{RowError, RowSource};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
@@ -200,8 +200,8 @@ fn step(rows: &impl RowSource, from: &[u8], gone: &BTreeSet<DriveId>) -> Result<
 #[cfg(test)]
 mod tests {
     use cairn_core::{SessionId, StripeId, StripeShape, WriteId};
-    use cairn_machine::MapRows;
-    use cairn_machine::rows::stripe::PlacedChunk;
+    use cairn_state_machine::MapRows;
+    use cairn_state_machine::rows::stripe::PlacedChunk;
 
     use super::*;
 

@@ -3,9 +3,9 @@
 use std::fmt::Write;
 
 use cairn_core::clock::SystemClock;
-use cairn_machine::operation::RepairOrder;
 use cairn_repair::jobs::Job;
 use cairn_repair::pace::Throttle;
+use cairn_state_machine::operation::RepairOrder;
 use comfy_table::{CellAlignment, Table, presets};
 
 use super::{REPAIR_PATH, to_query};

@@ -9,12 +9,12 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use cairn_core::WriteId;
 use cairn_core::clock::SystemClock;
-use cairn_machine::operation::RepairOrder;
-use cairn_machine::rows::quarantine::QuarantineReason;
-use cairn_machine::{Operation, Outcome};
 use cairn_metadata::Client;
 use cairn_repair::meter::Redundancy;
 use cairn_repair::quarantine::SESSIONS_MAX;
+use cairn_state_machine::operation::RepairOrder;
+use cairn_state_machine::rows::quarantine::QuarantineReason;
+use cairn_state_machine::{Operation, Outcome};
 use comfy_table::{Table, presets};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
@@ -171,7 +171,7 @@ pub async fn run(command: &QuarantineCommand) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use cairn_core::SessionId;
-    use cairn_machine::MapRows;
+    use cairn_state_machine::MapRows;
 
     use super::*;
 

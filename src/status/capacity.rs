@@ -2,10 +2,10 @@
 
 use cairn_core::DriveId;
 use cairn_core::capacity::Fullness;
-use cairn_machine::rows::cluster::ClusterRow;
-use cairn_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_machine::{Row, RowError, RowSource};
 use cairn_repair::jobs::JobKind;
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::{Row, RowError, RowSource};
 use serde::{Deserialize, Serialize};
 
 use super::{Sources, Status};

@@ -1,10 +1,10 @@
 //! Which objects are less safe than promised: how many, in which buckets, since when.
 
 use cairn_core::WallTime;
-use cairn_machine::rows::bucket::BucketRow;
-use cairn_machine::{Row, RowError, RowSource};
 use cairn_repair::Meter;
 use cairn_repair::exposure::count::{Count, Tally};
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::{Row, RowError, RowSource};
 use serde::{Deserialize, Serialize};
 
 use super::Stored;

@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 
 use cairn_cluster::{Members, Profile, Standing};
 use cairn_core::NodeId;
-use cairn_machine::row::{Row, Table, table_end};
-use cairn_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_machine::rows::topology::{DriveState, NodeRow};
-use cairn_machine::{RowError, RowSource};
 use cairn_metadata::{MemberStatus, MetadataStatus};
+use cairn_state_machine::row::{Row, Table, table_end};
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::topology::{DriveState, NodeRow};
+use cairn_state_machine::{RowError, RowSource};
 
 use crate::admin::Outlook;
 use crate::status::{Metadata, Node};

@@ -2,9 +2,9 @@
 //! to do. It replaces the responses to `status`, `nodes` and `raft`.
 
 use cairn_core::{Clock, Drives};
-use cairn_machine::RowError;
 use cairn_metadata::MetadataNode;
 use cairn_repair::Meter;
+use cairn_state_machine::RowError;
 use serde::{Deserialize, Serialize};
 
 use super::probe::{NOT_READY, ProbeError, Probes};

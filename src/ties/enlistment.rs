@@ -12,11 +12,11 @@ use std::time::Duration;
 use cairn_cluster::service::{Declined, Failure, Reply, Request};
 use cairn_cluster::{Call, Class, Pool, ServiceId, Target};
 use cairn_core::{DriveId, NodeId};
-use cairn_machine::operation::NewDrive;
-use cairn_machine::rows::topology::{DriveRow, NodeRow, VoterRow};
-use cairn_machine::{Operation, Outcome, Row};
 use cairn_metadata::Client;
 use cairn_repair::census::drive_states;
+use cairn_state_machine::operation::NewDrive;
+use cairn_state_machine::rows::topology::{DriveRow, NodeRow, VoterRow};
+use cairn_state_machine::{Operation, Outcome, Row};
 use minicbor::{Decode, Encode};
 
 use crate::ties::control::ENLIST;
@@ -159,7 +159,7 @@ fn cannot_come(node: NodeId, drive: DriveId, row: &DriveRow) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use cairn_core::{LogIndex, WallTime};
-    use cairn_machine::rows::topology::DriveState;
+    use cairn_state_machine::rows::topology::DriveState;
 
     use super::*;
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use cairn_cluster::{Members, Pool, RemoteDrive, Standing};
 use cairn_core::{DriveId, Drives, NodeId, follow};
-use cairn_machine::rows::topology::{DriveRow, DriveState};
 use cairn_metadata::Client;
 use cairn_repair::census::drive_states;
+use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use futures::future::join_all;
 use tokio::time::{MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;

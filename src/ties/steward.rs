@@ -20,10 +20,10 @@ use std::time::Duration;
 use cairn_cluster::{Members, Standing};
 use cairn_core::NodeId;
 use cairn_core::follow;
-use cairn_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_machine::rows::topology::NodeRow;
-use cairn_machine::{Row, RowError};
 use cairn_metadata::{Client, MemberStatus, MetadataNode};
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::topology::NodeRow;
+use cairn_state_machine::{Row, RowError};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
@@ -172,7 +172,7 @@ pub fn wanted_without(
 }
 
 /// The nodes that an operator keeps from voting, by the rows that are here.
-pub fn kept(rows: &impl cairn_machine::RowSource) -> Result<BTreeSet<NodeId>, RowError> {
+pub fn kept(rows: &impl cairn_state_machine::RowSource) -> Result<BTreeSet<NodeId>, RowError> {
     Ok(kept_from_voting(&registered(rows)?))
 }
 

@@ -18,10 +18,10 @@ use cairn_gateway::GatewayConfig;
 use cairn_harness::seed;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFiles};
 use cairn_journal::{Files, Shell};
-use cairn_machine::Row as _;
-use cairn_machine::rows::quarantine::QuarantineRow;
+use cairn_lsm::MemoryOverlays;
 use cairn_repair::RepairConfig;
-use cairn_rows::MemoryOverlays;
+use cairn_state_machine::Row as _;
+use cairn_state_machine::rows::quarantine::QuarantineRow;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -270,7 +270,7 @@ impl World {
         let view = assembly.client().read().await.unwrap();
         let quarantine = QuarantineRow::get(&view, &()).unwrap().unwrap_or_default();
         assert_eq!(quarantine.rollback_before.0, 0, "a crash or a partition was taken for a rollback");
-        let findings = cairn_machine::check::check(&view).unwrap();
+        let findings = cairn_state_machine::check::check(&view).unwrap();
         assert!(findings.is_empty(), "{findings:#?}");
     }
 

@@ -13,18 +13,18 @@ const LINES_MAX: usize = 700;
 /// What each crate may depend on. Arrows run one way; tests and benches may use what they like.
 const ARROWS: [(&str, &[&str]); 14] = [
     ("cairn-core", &[]),
-    ("cairn-bench", &["cairn-core"]),
+    ("cairn-loadgen", &["cairn-core"]),
     ("cairn-journal", &["cairn-core"]),
     ("cairn-cluster", &["cairn-core"]),
     ("cairn-erasure", &["cairn-core"]),
     ("cairn-storage-node", &["cairn-core", "cairn-journal"]),
-    ("cairn-machine", &["cairn-core"]),
+    ("cairn-state-machine", &["cairn-core"]),
     ("cairn-oplog", &["cairn-core", "cairn-journal"]),
-    ("cairn-rows", &["cairn-core", "cairn-journal"]),
-    ("cairn-metadata", &["cairn-core", "cairn-journal", "cairn-machine", "cairn-oplog", "cairn-rows"]),
-    ("cairn-placement", &["cairn-core", "cairn-erasure", "cairn-machine", "cairn-metadata"]),
-    ("cairn-gateway", &["cairn-core", "cairn-erasure", "cairn-machine", "cairn-metadata", "cairn-placement"]),
-    ("cairn-repair", &["cairn-core", "cairn-erasure", "cairn-machine", "cairn-metadata", "cairn-placement"]),
+    ("cairn-lsm", &["cairn-core", "cairn-journal"]),
+    ("cairn-metadata", &["cairn-core", "cairn-journal", "cairn-state-machine", "cairn-oplog", "cairn-lsm"]),
+    ("cairn-placement", &["cairn-core", "cairn-erasure", "cairn-state-machine", "cairn-metadata"]),
+    ("cairn-gateway", &["cairn-core", "cairn-erasure", "cairn-state-machine", "cairn-metadata", "cairn-placement"]),
+    ("cairn-repair", &["cairn-core", "cairn-erasure", "cairn-state-machine", "cairn-metadata", "cairn-placement"]),
     ("cairn-harness", &["cairn", "cairn-core", "cairn-journal"]),
 ];
 

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_machine::rows::access_key::{ACCESS_KEY_ID_BYTES_MAX, AccessKeyRow};
-use cairn_machine::{Row, RowSource};
+use cairn_state_machine::rows::access_key::{ACCESS_KEY_ID_BYTES_MAX, AccessKeyRow};
+use cairn_state_machine::{Row, RowSource};
 use http::{HeaderValue, Method, StatusCode, header, request};
 use s3s::{Body, HttpResponse, s3_error};
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use cairn_core::{BucketId, ClusterId, WallTime};
-use cairn_machine::rows::access_key::AccessKeyRow;
-use cairn_machine::rows::bucket::BucketRow;
-use cairn_machine::rows::config::{BucketConfig, ConfigKind};
-use cairn_machine::{Operation, Outcome, Refusal, Row};
 use cairn_metadata::{Client, View};
+use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
+use cairn_state_machine::{Operation, Outcome, Refusal, Row};
 use http::{HeaderMap, Uri};
 use s3s::s3_error;
 

@@ -4,11 +4,11 @@
 //! view. Writes carry its [`Guard`], so the state machine refuses them if an input of the decision has changed.
 
 use cairn_core::{BucketId, ClusterId, ObjectKey};
-use cairn_machine::Row;
-use cairn_machine::operation::{Guard, ObjectGuard, VersionChoice};
-use cairn_machine::rows::bucket::BucketRow;
-use cairn_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use cairn_metadata::{View, query};
+use cairn_state_machine::Row;
+use cairn_state_machine::operation::{Guard, ObjectGuard, VersionChoice};
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use s3s::dto::CopySource;
 use s3s::s3_error;
 

@@ -1,7 +1,7 @@
 //! What each operation demands of whoever asks for it: an action that policies name, and a right that lists may grant. An
 //! operation that does not stand here is for root alone.
 
-use cairn_machine::rows::acl::Permission;
+use cairn_state_machine::rows::acl::Permission;
 
 use super::facts::Facts;
 use super::lists;

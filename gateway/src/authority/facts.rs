@@ -1,7 +1,7 @@
 //! What conditions of policies ask about a request.
 
 use cairn_core::WallTime;
-use cairn_machine::rows::object::Attributes;
+use cairn_state_machine::rows::object::Attributes;
 use http::{HeaderMap, Uri};
 
 use super::Identity;

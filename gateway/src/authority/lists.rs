@@ -3,7 +3,7 @@
 //! A list belongs to an owner, who needs no grant. It is said with a name for a common one, with headers for each right, or
 //! with a document; only one of them in a request.
 
-use cairn_machine::rows::acl::{Acl, GRANTS_MAX, Grant, Grantee, Permission};
+use cairn_state_machine::rows::acl::{Acl, GRANTS_MAX, Grant, Grantee, Permission};
 use http::HeaderMap;
 use s3s::dto::{
     AccessControlPolicy, Grant as SaidGrant, Grantee as SaidGrantee, Owner, Permission as SaidPermission, Type,

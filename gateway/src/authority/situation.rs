@@ -1,13 +1,13 @@
 //! Everything about a bucket that decides who may do what, in one view of the rows.
 
 use cairn_core::BucketId;
-use cairn_machine::row::Row;
-use cairn_machine::rows::acl::{Acl, Grant, Grantee, Permission};
-use cairn_machine::rows::bucket::BucketRow;
-use cairn_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind, Ownership, PublicAccessBlock};
-use cairn_machine::rows::object::Attributes;
-use cairn_machine::rows::upload::UploadId;
 use cairn_metadata::{View, query};
+use cairn_state_machine::row::Row;
+use cairn_state_machine::rows::acl::{Acl, Grant, Grantee, Permission};
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind, Ownership, PublicAccessBlock};
+use cairn_state_machine::rows::object::Attributes;
+use cairn_state_machine::rows::upload::UploadId;
 
 use super::decision::ObjectInputs;
 use super::demands::{self, Demand, Need};

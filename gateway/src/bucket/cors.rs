@@ -1,7 +1,7 @@
 //! Cross-origin rules of a bucket: put, told, taken away. What they do stands in [`crate::cors`].
 
-use cairn_machine::rows::config::{BucketConfig, CONFIG_BYTES_MAX, ConfigKind};
-use cairn_machine::rows::cors::{CORS_RULES_MAX, CorsRule};
+use cairn_state_machine::rows::config::{BucketConfig, CONFIG_BYTES_MAX, ConfigKind};
+use cairn_state_machine::rows::cors::{CORS_RULES_MAX, CorsRule};
 use http::{HeaderName, HeaderValue};
 use s3s::dto::{CORSRule, GetBucketCorsOutput, PutBucketCorsInput};
 use s3s::{S3Result, s3_error};

@@ -1,7 +1,7 @@
 //! How new objects of a bucket are encrypted, unless their request says another way.
 
-use cairn_machine::rows::config::{BucketConfig, ConfigKind};
-use cairn_machine::rows::encryption::{DefaultEncryption, KeyHolder};
+use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
+use cairn_state_machine::rows::encryption::{DefaultEncryption, KeyHolder};
 use s3s::dto::{
     GetBucketEncryptionOutput, PutBucketEncryptionInput, ServerSideEncryption, ServerSideEncryptionByDefault,
     ServerSideEncryptionConfiguration, ServerSideEncryptionRule,

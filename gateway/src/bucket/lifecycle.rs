@@ -4,16 +4,16 @@
 use std::collections::BTreeSet;
 
 use cairn_core::{BucketId, ObjectKey, VersionId, WallTime};
-use cairn_machine::operation::VersionChoice;
-use cairn_machine::row::Row;
-use cairn_machine::rows::config::{BucketConfig, BucketConfigRow, CONFIG_BYTES_MAX, ConfigKind};
-use cairn_machine::rows::lifecycle::{
+use cairn_metadata::query;
+use cairn_state_machine::operation::VersionChoice;
+use cairn_state_machine::row::Row;
+use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, CONFIG_BYTES_MAX, ConfigKind};
+use cairn_state_machine::rows::lifecycle::{
     Expiration, FilterForm, LIFECYCLE_RULES_MAX, LifecycleFilter, LifecycleRule, Looks, NoncurrentExpiration, Seen,
     newest_goes, upload_goes,
 };
-use cairn_machine::rows::object::Attributes;
-use cairn_machine::{RowError, RowSource};
-use cairn_metadata::query;
+use cairn_state_machine::rows::object::Attributes;
+use cairn_state_machine::{RowError, RowSource};
 use s3s::dto::{
     AbortIncompleteMultipartUpload, ExpirationStatus, GetBucketLifecycleConfigurationOutput, LifecycleExpiration,
     LifecycleRule as SentRule, LifecycleRuleAndOperator, LifecycleRuleFilter, NoncurrentVersionExpiration,

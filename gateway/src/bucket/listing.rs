@@ -3,11 +3,11 @@
 mod document;
 
 use cairn_core::BucketId;
-use cairn_machine::RowError;
-use cairn_machine::rows::acl::Acl;
-use cairn_machine::rows::object::Attributes;
 use cairn_metadata::View;
 use cairn_metadata::query::{self, ListEntry, ListPage, ListRequest, ListStart};
+use cairn_state_machine::RowError;
+use cairn_state_machine::rows::acl::Acl;
+use cairn_state_machine::rows::object::Attributes;
 use s3s::dto::{ChecksumAlgorithm, ChecksumType, EncodingType, ListObjectsInput, ListObjectsV2Input, Owner};
 use s3s::{S3Result, s3_error};
 

@@ -1,7 +1,7 @@
 //! Whether the versions of a bucket can be locked, and what holds for those that bring no retention.
 
-use cairn_machine::operation::Operation;
-use cairn_machine::rows::lock::{BucketLock, DefaultRetention, Period};
+use cairn_state_machine::operation::Operation;
+use cairn_state_machine::rows::lock::{BucketLock, DefaultRetention, Period};
 use s3s::dto::{
     DefaultRetention as SaidRetention, GetObjectLockConfigurationOutput, ObjectLockConfiguration, ObjectLockEnabled,
     ObjectLockRule, PutObjectLockConfigurationInput,

@@ -1,7 +1,7 @@
 //! Who owns what others put into a bucket, and so whether lists mean anything there.
 
-use cairn_machine::operation::Operation;
-use cairn_machine::rows::config::{BucketConfig, ConfigKind, Ownership};
+use cairn_state_machine::operation::Operation;
+use cairn_state_machine::rows::config::{BucketConfig, ConfigKind, Ownership};
 use s3s::dto::{
     GetBucketOwnershipControlsOutput, ObjectOwnership, OwnershipControls, OwnershipControlsRule,
     PutBucketOwnershipControlsInput,

@@ -1,8 +1,8 @@
 //! Policies of buckets: put, told, taken away, and whether they let the public in. What they say to a request stands in
 //! [`crate::authority::policy`].
 
-use cairn_machine::operation::Operation;
-use cairn_machine::rows::config::{BucketConfig, ConfigKind};
+use cairn_state_machine::operation::Operation;
+use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
 use s3s::dto::{GetBucketPolicyOutput, GetBucketPolicyStatusOutput, PolicyStatus, PutBucketPolicyInput};
 use s3s::s3_error;
 

@@ -1,6 +1,6 @@
 //! What is kept from the public, whatever lists and policies say.
 
-use cairn_machine::rows::config::{BucketConfig, ConfigKind, PublicAccessBlock};
+use cairn_state_machine::rows::config::{BucketConfig, ConfigKind, PublicAccessBlock};
 use s3s::S3ErrorCode;
 use s3s::dto::{GetPublicAccessBlockOutput, PublicAccessBlockConfiguration, PutPublicAccessBlockInput};
 

@@ -1,11 +1,11 @@
 //! Removing a bucket. One that has nothing but unfinished uploads goes, and they with it, as in S3: they are aborted in
 //! steps, and then the bucket is removed if it is still empty.
 
-use cairn_machine::operation::Operation;
-use cairn_machine::row::Row;
-use cairn_machine::rows::bucket::{BucketLedgerRow, Versioning};
-use cairn_machine::{Outcome, Refusal};
 use cairn_metadata::query::{self, UploadsEntry, UploadsRequest};
+use cairn_state_machine::operation::Operation;
+use cairn_state_machine::row::Row;
+use cairn_state_machine::rows::bucket::{BucketLedgerRow, Versioning};
+use cairn_state_machine::{Outcome, Refusal};
 use s3s::s3_error;
 
 use crate::authority::authorized::Authorized;

@@ -1,6 +1,6 @@
 //! Tags of a bucket.
 
-use cairn_machine::rows::config::{BucketConfig, ConfigKind};
+use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
 use s3s::dto::{GetBucketTaggingOutput, PutBucketTaggingInput};
 use s3s::s3_error;
 

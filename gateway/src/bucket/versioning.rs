@@ -1,8 +1,8 @@
 //! Whether a bucket keeps versions: asked, switched on, suspended.
 
-use cairn_machine::operation::Operation;
-use cairn_machine::rows::bucket::Versioning;
-use cairn_machine::{Outcome, Refusal};
+use cairn_state_machine::operation::Operation;
+use cairn_state_machine::rows::bucket::Versioning;
+use cairn_state_machine::{Outcome, Refusal};
 use s3s::dto::{
     BucketVersioningStatus, GetBucketVersioningOutput, MFADelete, PutBucketVersioningInput, VersioningConfiguration,
 };

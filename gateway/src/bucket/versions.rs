@@ -1,10 +1,10 @@
 //! Pages of a bucket's versions: ListObjectVersions.
 
 use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId};
-use cairn_machine::RowError;
-use cairn_machine::operation::VersionChoice;
 use cairn_metadata::View;
 use cairn_metadata::query::{self, VersionEntry, VersionPage, VersionRequest, VersionStart};
+use cairn_state_machine::RowError;
+use cairn_state_machine::operation::VersionChoice;
 use s3s::dto::{
     CommonPrefix, DeleteMarkerEntry, ListObjectVersionsInput, ListObjectVersionsOutput, ObjectVersion, Owner,
 };

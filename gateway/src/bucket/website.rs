@@ -1,7 +1,7 @@
 //! What a bucket is as a website: put, told, taken away. Served by [`crate::website`].
 
-use cairn_machine::rows::config::{BucketConfig, CONFIG_BYTES_MAX, ConfigKind};
-use cairn_machine::rows::website::{Elsewhere, ROUTING_RULES_MAX, RoutingRule, Website};
+use cairn_state_machine::rows::config::{BucketConfig, CONFIG_BYTES_MAX, ConfigKind};
+use cairn_state_machine::rows::website::{Elsewhere, ROUTING_RULES_MAX, RoutingRule, Website};
 use http::HeaderValue;
 use http::uri::Authority;
 use s3s::dto::{

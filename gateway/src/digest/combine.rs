@@ -4,7 +4,7 @@
 //! nothing about the bytes without knowing where the parts end. A checksum of the *full object* is what one pass over all
 //! bytes would have given; only CRCs can be put together like that without reading the bytes again.
 
-use cairn_machine::rows::object::ChecksumKind;
+use cairn_state_machine::rows::object::ChecksumKind;
 use crc_fast::{CrcAlgorithm, checksum_combine};
 
 use super::{Running, name_and_length};

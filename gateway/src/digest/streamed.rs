@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_machine::rows::object::ChecksumKind;
+use cairn_state_machine::rows::object::ChecksumKind;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, OptionFuture, ready};
 use tokio_util::sync::CancellationToken;

@@ -3,10 +3,10 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cairn_core::BucketId;
-use cairn_machine::row::Row;
-use cairn_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
-use cairn_machine::rows::encryption::{DefaultEncryption, Encryption, KeyHolder};
-use cairn_machine::{RowError, RowSource};
+use cairn_state_machine::row::Row;
+use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
+use cairn_state_machine::rows::encryption::{DefaultEncryption, Encryption, KeyHolder};
+use cairn_state_machine::{RowError, RowSource};
 use http::HeaderMap;
 use md5::{Digest as _, Md5};
 use s3s::{S3Error, S3Result, s3_error};

@@ -10,10 +10,10 @@
 //! is missing, the stored ETag and no checksum are shown.
 
 use cairn_core::{BucketId, DataKey, ObjectKey};
-use cairn_machine::operation::{Conditions, EtagCondition, VersionChoice};
-use cairn_machine::rows::encryption::Encryption;
-use cairn_machine::rows::object::{Attributes, Checksum, Etag, ObjectRow, VersionKind};
 use cairn_metadata::query;
+use cairn_state_machine::operation::{Conditions, EtagCondition, VersionChoice};
+use cairn_state_machine::rows::encryption::Encryption;
+use cairn_state_machine::rows::object::{Attributes, Checksum, Etag, ObjectRow, VersionKind};
 use zeroize::Zeroizing;
 
 use super::DataKeys;
@@ -207,7 +207,7 @@ impl Core {
 
 #[cfg(test)]
 mod tests {
-    use cairn_machine::rows::object::ChecksumKind;
+    use cairn_state_machine::rows::object::ChecksumKind;
 
     use super::*;
 

@@ -10,7 +10,7 @@ use core::fmt;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cairn_core::{DataKey, Entropy};
-use cairn_machine::rows::encryption::MASTER_KEY_NAME_BYTES_MAX;
+use cairn_state_machine::rows::encryption::MASTER_KEY_NAME_BYTES_MAX;
 use zeroize::Zeroizing;
 
 use crate::seal;

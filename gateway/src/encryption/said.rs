@@ -1,6 +1,6 @@
 //! What answers say of encryption.
 
-use cairn_machine::rows::encryption::{Encryption, KeyHolder};
+use cairn_state_machine::rows::encryption::{Encryption, KeyHolder};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use s3s::dto::{
     CopyObjectOutput, CreateMultipartUploadOutput, ServerSideEncryption, UploadPartCopyOutput, UploadPartOutput,

@@ -4,8 +4,8 @@
 //! one is refused. One without takes each part as it comes, and the object has a checksum where the parts' can be put
 //! together; since a part without any gets the default kind, that is so for all clients that name none.
 
-use cairn_machine::rows::object::{Checksum, ChecksumKind};
-use cairn_machine::rows::upload::UploadChecksum;
+use cairn_state_machine::rows::object::{Checksum, ChecksumKind};
+use cairn_state_machine::rows::upload::UploadChecksum;
 use s3s::dto::{ChecksumAlgorithm, ChecksumType, CompleteMultipartUploadInput, CompletedPart};
 use s3s::{S3Result, s3_error};
 

@@ -15,13 +15,13 @@ use std::sync::Arc;
 
 use cairn_core::VersionId;
 use cairn_core::units::{MANIFEST_PAGE_PARTS_MAX, MIB, OBJECT_BYTES_MAX, PARTS_MAX};
-use cairn_machine::operation::{ChosenPart, Conditions, Guard, Operation, VersionChoice};
-use cairn_machine::rows::encryption::Encryption;
-use cairn_machine::rows::object::{Attributes, Checksum, ChecksumKind, Etag, ObjectRow};
-use cairn_machine::rows::upload::UploadRow;
-use cairn_machine::{Outcome, Refusal};
 use cairn_metadata::authorship::carried;
 use cairn_metadata::{View, query};
+use cairn_state_machine::operation::{ChosenPart, Conditions, Guard, Operation, VersionChoice};
+use cairn_state_machine::rows::encryption::Encryption;
+use cairn_state_machine::rows::object::{Attributes, Checksum, ChecksumKind, Etag, ObjectRow};
+use cairn_state_machine::rows::upload::UploadRow;
+use cairn_state_machine::{Outcome, Refusal};
 use http::{HeaderMap, header};
 use md5::{Digest as _, Md5};
 use s3s::dto::{

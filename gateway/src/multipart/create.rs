@@ -1,7 +1,7 @@
 //! CreateMultipartUpload: everything that is said of the object is said here.
 
-use cairn_machine::Outcome;
-use cairn_machine::operation::Operation;
+use cairn_state_machine::Outcome;
+use cairn_state_machine::operation::Operation;
 use http::HeaderMap;
 use s3s::dto::{ChecksumAlgorithm, ChecksumType, CreateMultipartUploadInput, CreateMultipartUploadOutput};
 

@@ -1,8 +1,8 @@
 //! ListMultipartUploads: which uploads of a bucket are under way.
 
-use cairn_machine::RowError;
 use cairn_metadata::View;
 use cairn_metadata::query::{self, UploadsEntry, UploadsPage, UploadsRequest, UploadsStart};
+use cairn_state_machine::RowError;
 use s3s::dto::{CommonPrefix, ListMultipartUploadsInput, ListMultipartUploadsOutput, MultipartUpload, Owner};
 use s3s::s3_error;
 

@@ -1,8 +1,8 @@
 //! ListParts: what an upload has so far.
 
-use cairn_machine::rows::object::Etag;
-use cairn_machine::rows::upload::PartRow;
 use cairn_metadata::query;
+use cairn_state_machine::rows::object::Etag;
+use cairn_state_machine::rows::upload::PartRow;
 use http::HeaderMap;
 use s3s::dto::{ListPartsInput, ListPartsOutput, Part};
 use s3s::s3_error;

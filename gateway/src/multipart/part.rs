@@ -1,10 +1,10 @@
 //! UploadPart: a body that becomes a part, in place of the one with its number.
 
 use cairn_core::DataKey;
-use cairn_machine::operation::Guard;
-use cairn_machine::rows::object::Etag;
-use cairn_machine::rows::profile::ProfileId;
-use cairn_machine::rows::upload::UploadRow;
+use cairn_state_machine::operation::Guard;
+use cairn_state_machine::rows::object::Etag;
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::upload::UploadRow;
 use http::HeaderMap;
 use s3s::dto::{UploadPartInput, UploadPartOutput};
 use s3s::{S3Request, s3_error};

@@ -16,11 +16,11 @@ use std::sync::Arc;
 
 use cairn_core::units::{MANIFEST_PAGE_RANGES_MAX, PUT_BYTES_MAX, VERSION_RANGES_MAX};
 use cairn_core::{BucketId, ObjectKey, VersionId};
-use cairn_machine::operation::{ByteRange, Guard, NewContent, Operation};
-use cairn_machine::rows::object::{Attributes, Checksum, ChecksumKind, Content, Etag};
-use cairn_machine::{Outcome, Refusal, RowError};
 use cairn_metadata::authorship::carried;
 use cairn_metadata::{Client, View, query};
+use cairn_state_machine::operation::{ByteRange, Guard, NewContent, Operation};
+use cairn_state_machine::rows::object::{Attributes, Checksum, ChecksumKind, Content, Etag};
+use cairn_state_machine::{Outcome, Refusal, RowError};
 use futures::TryStreamExt;
 use s3s::dto::{CopyPartResult, UploadPartCopyInput, UploadPartCopyOutput};
 use s3s::{S3Request, S3Result, s3_error};

@@ -6,10 +6,10 @@
 
 use core::ops::Range;
 
-use cairn_machine::rows::object::{ChecksumKind, Content};
-use cairn_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_machine::{Row, RowError, RowSource};
 use cairn_metadata::query::{LocatedPlace, LocatedRange};
+use cairn_state_machine::rows::object::{ChecksumKind, Content};
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::{Row, RowError, RowSource};
 use http::HeaderMap;
 
 use super::read::{self, Readable};
@@ -74,10 +74,10 @@ pub fn not_stored(fault: Fault) -> Fault {
 #[cfg(test)]
 mod tests {
     use cairn_core::{DriveId, ExtentId, Geometry, SessionId, StripeId, StripeShape, WriteId};
-    use cairn_machine::MapRows;
-    use cairn_machine::rows::extent::{ExtentPlace, ExtentRow};
-    use cairn_machine::rows::object::ExtentRange;
-    use cairn_machine::rows::stripe::{PlacedChunk, StripeRow};
+    use cairn_state_machine::MapRows;
+    use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+    use cairn_state_machine::rows::object::ExtentRange;
+    use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
 
     use super::*;
 

@@ -2,9 +2,9 @@
 
 use std::collections::HashMap;
 
-use cairn_machine::rows::lock::VersionLock;
-use cairn_machine::rows::object::{Attributes, Checksum, ContentHeaders, Etag};
-use cairn_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::lock::VersionLock;
+use cairn_state_machine::rows::object::{Attributes, Checksum, ContentHeaders, Etag};
+use cairn_state_machine::rows::profile::ProfileId;
 use s3s::dto::{
     CopyObjectInput, CreateMultipartUploadInput, ObjectLockLegalHoldStatus, ObjectLockMode, PutObjectInput,
     StorageClass, Timestamp,

@@ -18,10 +18,10 @@
 
 use cairn_core::units::PUT_BYTES_MAX;
 use cairn_core::{BucketId, DataKey};
-use cairn_machine::operation::{Conditions, EtagCondition, NewContent, VersionChoice};
-use cairn_machine::rows::encryption::Encryption;
-use cairn_machine::rows::object::{Attributes, Checksum, ChecksumKind, ContentHeaders};
-use cairn_machine::{Outcome, Refusal};
+use cairn_state_machine::operation::{Conditions, EtagCondition, NewContent, VersionChoice};
+use cairn_state_machine::rows::encryption::Encryption;
+use cairn_state_machine::rows::object::{Attributes, Checksum, ChecksumKind, ContentHeaders};
+use cairn_state_machine::{Outcome, Refusal};
 use futures::TryStreamExt;
 use http::HeaderMap;
 use s3s::dto::{CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopySource, MetadataDirective, TaggingDirective};

@@ -1,10 +1,10 @@
 //! DELETE, of one object or of up to a thousand.
 
 use cairn_core::{BucketId, ObjectKey};
-use cairn_machine::operation::{Conditions, Guard, Operation, VersionChoice};
-use cairn_machine::rows::lock::Bypass;
-use cairn_machine::{Outcome, Refusal};
 use cairn_metadata::query;
+use cairn_state_machine::operation::{Conditions, Guard, Operation, VersionChoice};
+use cairn_state_machine::rows::lock::Bypass;
+use cairn_state_machine::{Outcome, Refusal};
 use s3s::dto::{
     DeleteObjectInput, DeleteObjectOutput, DeleteObjectsInput, DeleteObjectsOutput, DeletedObject, Error,
     ObjectIdentifier,

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use cairn_core::BucketId;
-use cairn_machine::Refusal;
-use cairn_machine::outcome::QuotaUnit;
+use cairn_state_machine::Refusal;
+use cairn_state_machine::outcome::QuotaUnit;
 
 /// The declared sizes of this node's large uploads in progress, for each bucket with a quota.
 #[derive(Debug, Default)]

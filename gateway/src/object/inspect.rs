@@ -1,7 +1,7 @@
 //! GetObjectAttributes: what is known of a version, without its bytes.
 
-use cairn_machine::rows::object::Checksum;
 use cairn_metadata::query::{self, ObjectPart, ObjectParts};
+use cairn_state_machine::rows::object::Checksum;
 use http::HeaderMap;
 use s3s::dto::{
     Checksum as SaidChecksum, ETag, GetObjectAttributesInput, GetObjectAttributesOutput, GetObjectAttributesParts,

@@ -14,10 +14,10 @@ use std::sync::Arc;
 
 use cairn_core::SessionId;
 use cairn_core::units::{MIB, VERSION_RANGES_MAX};
-use cairn_machine::Outcome;
-use cairn_machine::operation::{NewContent, NewExtent, Operation};
-use cairn_machine::rows::profile::ProfileId;
 use cairn_placement::{Packing, PendingExtent, PlaceError, Placed, Stripes};
+use cairn_state_machine::Outcome;
+use cairn_state_machine::operation::{NewContent, NewExtent, Operation};
+use cairn_state_machine::rows::profile::ProfileId;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 

@@ -1,9 +1,9 @@
 //! Retention and legal holds of versions: between S3's words and the state machine, which alone decides what they keep.
 
 use cairn_core::{VersionId, WallTime};
-use cairn_machine::Outcome;
-use cairn_machine::operation::Operation;
-use cairn_machine::rows::lock::{Bypass, Retention, RetentionMode, VersionLock};
+use cairn_state_machine::Outcome;
+use cairn_state_machine::operation::Operation;
+use cairn_state_machine::rows::lock::{Bypass, Retention, RetentionMode, VersionLock};
 use s3s::dto::{
     GetObjectLegalHoldOutput, GetObjectRetentionOutput, ObjectLockLegalHold, ObjectLockLegalHoldStatus,
     ObjectLockRetention, ObjectLockRetentionMode, PutObjectLegalHoldInput, PutObjectRetentionInput, Timestamp,

@@ -1,9 +1,9 @@
 //! Which version a request means, in one view of the rows.
 
 use cairn_core::{BucketId, DataKey, ObjectKey, VersionId, WallTime};
-use cairn_machine::rows::bucket::Versioning;
-use cairn_machine::rows::object::{Attributes, Content, ObjectRow, VersionKind};
 use cairn_metadata::{View, query};
+use cairn_state_machine::rows::bucket::Versioning;
+use cairn_state_machine::rows::object::{Attributes, Content, ObjectRow, VersionKind};
 
 use super::read::Readable;
 use crate::authority::decision::Target;

@@ -1,10 +1,10 @@
 //! A manifest while it is filled: its pages, and that nothing is left of it should it not become anybody's content.
 
 use cairn_core::{BucketId, ObjectKey, SessionId, VersionId};
-use cairn_machine::operation::{ByteRange, ChosenPart, NewContent, NewExtent, Operation};
-use cairn_machine::rows::manifest::ManifestId;
-use cairn_machine::rows::profile::ProfileId;
 use cairn_metadata::{Client, WriteTicket};
+use cairn_state_machine::operation::{ByteRange, ChosenPart, NewContent, NewExtent, Operation};
+use cairn_state_machine::rows::manifest::ManifestId;
+use cairn_state_machine::rows::profile::ProfileId;
 
 use crate::multipart::Named;
 

@@ -2,8 +2,8 @@
 
 use core::ops::Range;
 
-use cairn_machine::rows::object::Checksum;
 use cairn_metadata::query;
+use cairn_state_machine::rows::object::Checksum;
 use s3s::{S3Error, S3ErrorCode, s3_error};
 
 use super::lookup::Found;

@@ -4,8 +4,8 @@
 use std::time::UNIX_EPOCH;
 
 use cairn_core::WallTime;
-use cairn_machine::operation::{Conditions, EtagCondition};
-use cairn_machine::rows::object::Etag;
+use cairn_state_machine::operation::{Conditions, EtagCondition};
+use cairn_state_machine::rows::object::Etag;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use s3s::dto::{ETag, ETagCondition as Sent, Timestamp};
 use s3s::{S3Result, s3_error};

@@ -1,12 +1,12 @@
 //! What bytes are stored for: to be an object, or a part of one.
 
 use cairn_core::{BucketId, DataKey, ObjectKey, SessionId};
-use cairn_machine::FUNCTION_NEVER_RAISED;
-use cairn_machine::operation::{Conditions, Guard, NewContent, Operation};
-use cairn_machine::rows::acl::Acl;
-use cairn_machine::rows::object::{Attributes, Checksum, Etag};
-use cairn_machine::rows::profile::ProfileId;
-use cairn_machine::rows::upload::UploadId;
+use cairn_state_machine::FUNCTION_NEVER_RAISED;
+use cairn_state_machine::operation::{Conditions, Guard, NewContent, Operation};
+use cairn_state_machine::rows::acl::Acl;
+use cairn_state_machine::rows::object::{Attributes, Checksum, Etag};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::upload::UploadId;
 
 use crate::authority::authorized::Authorized;
 use crate::fault::Fault;

@@ -1,10 +1,10 @@
 //! PUT: an object, and what is answered.
 
 use cairn_core::VersionId;
-use cairn_machine::Outcome;
-use cairn_machine::operation::VersionChoice;
-use cairn_machine::rows::encryption::Encryption;
-use cairn_machine::rows::object::Attributes;
+use cairn_state_machine::Outcome;
+use cairn_state_machine::operation::VersionChoice;
+use cairn_state_machine::rows::encryption::Encryption;
+use cairn_state_machine::rows::object::Attributes;
 use http::{Extensions, HeaderMap};
 use s3s::dto::PutObjectInput;
 use s3s::{TrailingHeaders, header, s3_error};

@@ -1,7 +1,7 @@
 //! What is said of an object, as headers: the same for GET, HEAD and PUT, by way of s3s and past it.
 
-use cairn_machine::rows::lock::VersionLock;
-use cairn_machine::rows::object::{Attributes, Checksum, Etag};
+use cairn_state_machine::rows::lock::VersionLock;
+use cairn_state_machine::rows::object::{Attributes, Checksum, Etag};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use s3s::dto::{Timestamp, TimestampFormat};
 use s3s::{S3Error, S3Result, header};

@@ -1,14 +1,14 @@
 //! Storage classes: the names under which clients ask for profiles.
 
 use cairn_core::BucketId;
-use cairn_machine::batch::FUNCTION_OF_CLASSES;
-use cairn_machine::row::Row;
-use cairn_machine::rows::cluster::ClusterRow;
-use cairn_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
-use cairn_machine::rows::object::ContentHeaders;
-use cairn_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_machine::{RowError, RowSource};
 use cairn_metadata::query;
+use cairn_state_machine::batch::FUNCTION_OF_CLASSES;
+use cairn_state_machine::row::Row;
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
+use cairn_state_machine::rows::object::ContentHeaders;
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::{RowError, RowSource};
 use s3s::dto::StorageClass;
 use s3s::s3_error;
 
@@ -100,8 +100,8 @@ pub fn in_header<S: RowSource + ?Sized>(
 #[cfg(test)]
 mod tests {
     use cairn_core::{ClusterId, Geometry, WallTime};
-    use cairn_machine::MapRows;
-    use cairn_machine::rows::config::BucketProfile;
+    use cairn_state_machine::MapRows;
+    use cairn_state_machine::rows::config::BucketProfile;
 
     use super::*;
 

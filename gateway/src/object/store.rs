@@ -10,11 +10,11 @@
 
 use std::sync::Arc;
 
-use cairn_machine::operation::NewContent;
-use cairn_machine::rows::bucket::BucketRow;
-use cairn_machine::rows::object::{Checksum, Etag};
-use cairn_machine::{Outcome, Refusal, Row};
 use cairn_metadata::authorship::carried;
+use cairn_state_machine::operation::NewContent;
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::object::{Checksum, Etag};
+use cairn_state_machine::{Outcome, Refusal, Row};
 
 use super::large;
 use super::packer::{PACKED_BYTES_MAX, SmallObject};

@@ -1,8 +1,8 @@
 //! Tags of a version: said, changed and taken away without touching its bytes.
 
 use cairn_core::VersionId;
-use cairn_machine::Outcome;
-use cairn_machine::operation::Operation;
+use cairn_state_machine::Outcome;
+use cairn_state_machine::operation::Operation;
 use s3s::dto::{DeleteObjectTaggingOutput, GetObjectTaggingOutput, PutObjectTaggingInput, PutObjectTaggingOutput};
 
 use crate::authority::authorized::Authorized;

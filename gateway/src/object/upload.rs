@@ -6,7 +6,7 @@ use core::task::Poll;
 use bytes::{Bytes, BytesMut};
 use cairn_core::Buffers;
 use cairn_core::units::PUT_BYTES_MAX;
-use cairn_machine::rows::object::{Checksum, ChecksumKind, Etag};
+use cairn_state_machine::rows::object::{Checksum, ChecksumKind, Etag};
 use futures::StreamExt;
 use http::{Extensions, HeaderMap};
 use s3s::dto::StreamingBlob;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_core::units::{KIB, MIB};
 use cairn_erasure::testing::bytes_of;
 use cairn_gateway::GatewayConfig;
-use cairn_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::profile::ProfileId;
 
 async fn server() -> Server {
     let server = Server::start().await;
@@ -39,14 +39,14 @@ async fn every_size_is_copied_without_a_byte_moving() {
     for size in [0, 100, 64 * KIB, 5 * MIB + 7, 40 * MIB + 1] {
         let body = bytes_of(size, size as usize);
         let put = http.put("/bucket/source", body.clone()).await.ok();
-        let stripes = server.count(cairn_machine::Table::Stripe);
+        let stripes = server.count(cairn_state_machine::Table::Stripe);
         for target in ["/bucket/copy", "/other/copy"] {
             let copied = copy(http, "/bucket/source", target).send().await.ok();
             assert_eq!(copied.xml("ETag").unwrap().replace("&quot;", "\""), put.header("etag"), "{size}");
             assert!(copied.xml("LastModified").is_some());
             assert!(!has(&copied, "x-amz-version-id") && !has(&copied, "x-amz-copy-source-version-id"));
         }
-        assert_eq!(server.count(cairn_machine::Table::Stripe), stripes, "{size}: nothing was written");
+        assert_eq!(server.count(cairn_state_machine::Table::Stripe), stripes, "{size}: nothing was written");
         server.check();
         http.delete("/bucket/source").await.ok();
         for target in ["/bucket/copy", "/other/copy"] {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_erasure::testing::DriveFault;
-use cairn_machine::Table;
+use cairn_state_machine::Table;
 use futures::future::join_all;
 use http_body_util::Full;
 use tokio::time::{Instant, sleep};

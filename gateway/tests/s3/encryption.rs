@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use cairn_core::units::{KIB, MIB};
 use cairn_erasure::testing::bytes_of;
 use cairn_gateway::{GatewayConfig, MasterKeys};
-use cairn_machine::{RowSource, Table};
+use cairn_state_machine::{RowSource, Table};
 
 use crate::support::Server;
 use crate::support::client::{Answer, Ask};

@@ -2,7 +2,7 @@
 
 use cairn_core::units::MIB;
 use cairn_gateway::GatewayConfig;
-use cairn_machine::batch::FUNCTION_OF_CLASSES;
+use cairn_state_machine::batch::FUNCTION_OF_CLASSES;
 use futures::future::join_all;
 
 use crate::encryption::{BY_CUSTOMER, with};

@@ -7,13 +7,13 @@ use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::{BucketId, BucketName, ClusterId, DriveId, Geometry, NodeId, ObjectKey, SessionId};
 use cairn_journal::files::real::RealFiles;
-use cairn_machine::operation::{Conditions, NewContent, NewDrive, NewExtent};
-use cairn_machine::rows::object::{Attributes, ContentHeaders, Etag};
-use cairn_machine::rows::profile::ProfileId;
-use cairn_machine::{Operation, Outcome};
+use cairn_lsm::{MemoryOverlays, RowsOptions};
 use cairn_metadata::{Client, MetadataNode, NodeConfig, StartError};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, Shell, VoterId};
-use cairn_rows::{MemoryOverlays, RowsOptions};
+use cairn_state_machine::operation::{Conditions, NewContent, NewDrive, NewExtent};
+use cairn_state_machine::rows::object::{Attributes, ContentHeaders, Etag};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::{Operation, Outcome};
 
 /// As the binary has it.
 #[global_allocator]

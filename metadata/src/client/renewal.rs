@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_core::LogIndex;
-use cairn_machine::rows::garbage::GarbageRow;
-use cairn_machine::{Operation, Outcome, Refusal, Row, RowSource};
+use cairn_state_machine::rows::garbage::GarbageRow;
+use cairn_state_machine::{Operation, Outcome, Refusal, Row, RowSource};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

@@ -2,9 +2,9 @@
 //! bytes, and a proposal that is too large is refused before it waits.
 
 use bytes::Bytes;
-use cairn_machine::Operation;
-use cairn_machine::batch::PROPOSAL_OPERATIONS_MAX;
-use cairn_machine::{Author, FUNCTION_NEVER_RAISED, RequestId};
+use cairn_state_machine::Operation;
+use cairn_state_machine::batch::PROPOSAL_OPERATIONS_MAX;
+use cairn_state_machine::{Author, FUNCTION_NEVER_RAISED, RequestId};
 use minicbor::encode::Write as _;
 use minicbor::{Encode, Encoder};
 
@@ -106,7 +106,7 @@ fn version(operations: &[Operation]) -> (u8, bool) {
     (needs, matches!(operations, [Operation::RaiseFunction { .. }]))
 }
 
-/// An entry that carries these proposals: byte for byte what encoding a [`cairn_machine::Batch`] gives, without decoding
+/// An entry that carries these proposals: byte for byte what encoding a [`cairn_state_machine::Batch`] gives, without decoding
 /// what was encoded already.
 pub(super) fn batch_entry<'a>(
     function: u8,
@@ -140,8 +140,8 @@ pub(super) fn batch_entry<'a>(
 #[cfg(test)]
 mod tests {
     use cairn_core::{LogIndex, SessionId, WallTime};
-    use cairn_machine::batch::AUTHOR_BYTES_MAX;
-    use cairn_machine::{Batch, FUNCTION_VERSION, Proposal};
+    use cairn_state_machine::batch::AUTHOR_BYTES_MAX;
+    use cairn_state_machine::{Batch, FUNCTION_VERSION, Proposal};
 
     use super::*;
     use crate::raft::ENTRY_HEAD_BYTES;

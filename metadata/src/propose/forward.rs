@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::NodeId;
-use cairn_machine::batch::PROPOSAL_OPERATIONS_MAX;
-use cairn_machine::{Author, RequestId};
+use cairn_state_machine::batch::PROPOSAL_OPERATIONS_MAX;
+use cairn_state_machine::{Author, RequestId};
 use minicbor::{Decode, Encode};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::oneshot;
@@ -183,7 +183,7 @@ pub(super) async fn answer(proposer: &Proposer, body: &Bytes) -> Result<Bytes, P
 #[cfg(test)]
 mod tests {
     use cairn_core::{LogIndex, SessionId};
-    use cairn_machine::{Operation, Outcome};
+    use cairn_state_machine::{Operation, Outcome};
 
     use super::*;
 

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
-use cairn_machine::Outcome;
-use cairn_machine::batch::PROPOSAL_OPERATIONS_MAX;
+use cairn_state_machine::Outcome;
+use cairn_state_machine::batch::PROPOSAL_OPERATIONS_MAX;
 use tokio::sync::{mpsc, oneshot};
 
 use super::encoded::{EncodedOperations, PROPOSAL_BYTES_MAX, batch_entry};
@@ -171,7 +171,7 @@ mod tests {
     use std::sync::Arc;
 
     use cairn_core::SessionId;
-    use cairn_machine::Operation;
+    use cairn_state_machine::Operation;
     use futures::FutureExt;
 
     use super::*;

@@ -3,9 +3,9 @@
 use core::ops::ControlFlow;
 
 use cairn_core::{BucketId, BucketName};
-use cairn_machine::row::{Row, Table, table_end};
-use cairn_machine::rows::bucket::{BucketNameRow, BucketRow};
-use cairn_machine::{RowError, RowSource};
+use cairn_state_machine::row::{Row, Table, table_end};
+use cairn_state_machine::rows::bucket::{BucketNameRow, BucketRow};
+use cairn_state_machine::{RowError, RowSource};
 
 /// The bucket that a name means at the moment.
 pub fn bucket_by_name<S: RowSource + ?Sized>(

@@ -1,8 +1,8 @@
 //! A place in a table that moves forward, row by row or in leaps: what listings are made of.
 
 use bytes::Bytes;
-use cairn_machine::row::{Table, prefix_end};
-use cairn_machine::{RowError, RowSource, Walk};
+use cairn_state_machine::row::{Table, prefix_end};
+use cairn_state_machine::{RowError, RowSource, Walk};
 
 /// A place in a table. Nothing is read before a row is asked for.
 pub(super) struct Cursor<'a, S: ?Sized> {

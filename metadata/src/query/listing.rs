@@ -1,9 +1,9 @@
 //! Listing keys: an ordered scan that shows newest versions, folds keys into common prefixes, and leaps past them.
 
 use cairn_core::{BucketId, ObjectKey};
-use cairn_machine::row::{Row, Table, prefix_end};
-use cairn_machine::rows::object::ObjectRow;
-use cairn_machine::{RowError, RowSource};
+use cairn_state_machine::row::{Row, Table, prefix_end};
+use cairn_state_machine::rows::object::ObjectRow;
+use cairn_state_machine::{RowError, RowSource};
 
 use super::cursor::{Cursor, PASSED_MAX, after, bucket_key, common_prefix};
 

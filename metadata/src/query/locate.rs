@@ -6,13 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_core::chunk::has_hash;
 use cairn_core::{ExtentId, StripeId};
-use cairn_machine::row::Row;
-use cairn_machine::rows::extent::{ExtentPlace, ExtentRow};
-use cairn_machine::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow};
-use cairn_machine::rows::object::{Content, ExtentRange};
-use cairn_machine::rows::profile::ProfileId;
-use cairn_machine::rows::stripe::StripeRow;
-use cairn_machine::{RowError, RowSource};
+use cairn_state_machine::row::Row;
+use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow};
+use cairn_state_machine::rows::object::{Content, ExtentRange};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::{RowError, RowSource};
 
 /// A run of an object's bytes that lies in one place.
 #[derive(Debug, Clone, PartialEq, Eq)]

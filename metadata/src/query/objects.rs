@@ -1,10 +1,10 @@
 //! One key, and one version of it.
 
 use cairn_core::{BucketId, ObjectKey};
-use cairn_machine::operation::VersionChoice;
-use cairn_machine::row::Row;
-use cairn_machine::rows::object::{ObjectRow, OlderVersionRow};
-use cairn_machine::{RowError, RowSource};
+use cairn_state_machine::operation::VersionChoice;
+use cairn_state_machine::row::Row;
+use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow};
+use cairn_state_machine::{RowError, RowSource};
 
 /// The newest version of a key, which may be a delete marker.
 pub fn newest<S: RowSource + ?Sized>(

@@ -1,8 +1,8 @@
 //! The parts of an object that was uploaded in parts.
 
-use cairn_machine::rows::manifest::{ManifestPartsRow, ManifestRow, PartOfObject};
-use cairn_machine::rows::object::{Checksum, Content};
-use cairn_machine::{RowError, RowSource};
+use cairn_state_machine::rows::manifest::{ManifestPartsRow, ManifestRow, PartOfObject};
+use cairn_state_machine::rows::object::{Checksum, Content};
+use cairn_state_machine::{RowError, RowSource};
 
 use super::locate::{must, page_of};
 

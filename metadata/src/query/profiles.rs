@@ -2,9 +2,9 @@
 
 use core::ops::ControlFlow;
 
-use cairn_machine::row::{Row, Table, table_end};
-use cairn_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_machine::{RowError, RowSource};
+use cairn_state_machine::row::{Row, Table, table_end};
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::{RowError, RowSource};
 
 /// All profiles, by their numbers.
 pub fn profiles<S: RowSource + ?Sized>(rows: &S) -> Result<Vec<(ProfileId, ProfileRow)>, RowError> {

@@ -10,12 +10,14 @@ mod versions;
 use std::collections::BTreeMap;
 
 use cairn_core::{BucketId, BucketName, LogIndex, ObjectKey, VersionId, WallTime};
-use cairn_machine::operation::VersionChoice;
-use cairn_machine::row::Row;
-use cairn_machine::rows::bucket::{BucketNameRow, BucketRow, Versioning};
-use cairn_machine::rows::object::{Attributes, Content, ContentHeaders, Etag, ObjectRow, OlderVersionRow, VersionKind};
-use cairn_machine::rows::profile::ProfileId;
-use cairn_machine::{MapRows, RowError};
+use cairn_state_machine::operation::VersionChoice;
+use cairn_state_machine::row::Row;
+use cairn_state_machine::rows::bucket::{BucketNameRow, BucketRow, Versioning};
+use cairn_state_machine::rows::object::{
+    Attributes, Content, ContentHeaders, Etag, ObjectRow, OlderVersionRow, VersionKind,
+};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::{MapRows, RowError};
 use proptest::prelude::*;
 
 use super::*;

@@ -3,9 +3,9 @@
 use core::ops::ControlFlow;
 
 use cairn_core::{BucketId, ObjectKey};
-use cairn_machine::row::{Row, Table, write_terminated};
-use cairn_machine::rows::upload::{PartRow, UploadId, UploadRow};
-use cairn_machine::{RowError, RowSource};
+use cairn_state_machine::row::{Row, Table, write_terminated};
+use cairn_state_machine::rows::upload::{PartRow, UploadId, UploadRow};
+use cairn_state_machine::{RowError, RowSource};
 
 use super::cursor::{Cursor, after, bucket_key, common_prefix};
 
@@ -39,7 +39,7 @@ pub fn upload_parts<S: RowSource + ?Sized>(
     let mut failure = None;
     let prefix = PartRow::upload_prefix(upload);
     let from = after(&PartRow::key(&(upload, behind)));
-    rows.scan(&from, cairn_machine::row::prefix_end(&prefix).as_deref(), &mut |key, value| {
+    rows.scan(&from, cairn_state_machine::row::prefix_end(&prefix).as_deref(), &mut |key, value| {
         if found.len() == limit {
             more = true;
             return ControlFlow::Break(());
@@ -135,14 +135,14 @@ pub fn list_uploads<S: RowSource + ?Sized>(rows: &S, request: &UploadsRequest<'_
     match &request.start_after {
         None => {}
         Some(UploadsStart::Key(key)) => {
-            cursor.seek(cairn_machine::row::prefix_end(&of_key(bucket, key)).as_deref());
+            cursor.seek(cairn_state_machine::row::prefix_end(&of_key(bucket, key)).as_deref());
         }
         Some(UploadsStart::Upload { key, upload }) => {
             let shown = [&of_key(bucket, key)[..], &upload.to_bytes()].concat();
             cursor.seek(Some(&after(&shown)));
         }
         Some(UploadsStart::CommonPrefix(prefix)) => {
-            cursor.seek(cairn_machine::row::prefix_end(&below(bucket, prefix)).as_deref());
+            cursor.seek(cairn_state_machine::row::prefix_end(&below(bucket, prefix)).as_deref());
         }
     }
     while let Some((bytes, value)) = cursor.next()? {
@@ -154,7 +154,7 @@ pub fn list_uploads<S: RowSource + ?Sized>(rows: &S, request: &UploadsRequest<'_
         let common = common_prefix(key.as_str(), request.prefix, request.delimiter).map(str::to_owned);
         page.entries.push(match common {
             Some(common) => {
-                cursor.seek(cairn_machine::row::prefix_end(&below(bucket, &common)).as_deref());
+                cursor.seek(cairn_state_machine::row::prefix_end(&below(bucket, &common)).as_deref());
                 UploadsEntry::CommonPrefix(common)
             }
             None => UploadsEntry::Upload { key, upload, row: UploadRow::decode(&bytes, &value)? },

@@ -3,9 +3,9 @@
 use std::cmp::Ordering;
 
 use cairn_core::{BucketId, ObjectKey, VersionId};
-use cairn_machine::row::{Row, Table, prefix_end, write_terminated};
-use cairn_machine::rows::object::{ObjectRow, OlderVersionRow};
-use cairn_machine::{RowError, RowSource};
+use cairn_state_machine::row::{Row, Table, prefix_end, write_terminated};
+use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow};
+use cairn_state_machine::{RowError, RowSource};
 
 use super::cursor::{Cursor, after, bucket_key, common_prefix};
 

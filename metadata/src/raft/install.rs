@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::NodeId;
-use cairn_rows::{Rows, RunSet};
+use cairn_lsm::{Rows, RunSet};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use tokio::sync::Mutex;

@@ -4,7 +4,7 @@ use core::fmt;
 
 use bytes::Bytes;
 use cairn_core::NodeId;
-use cairn_machine::Outcome;
+use cairn_state_machine::Outcome;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::impls::{BoxedErrorSource, InlineBatch};
 use openraft::raft::responder::Responder;

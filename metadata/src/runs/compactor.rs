@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use cairn_core::follow::Receiver;
-use cairn_rows::{MergePlan, MergePolicy, MergeProgress};
+use cairn_lsm::{MergePlan, MergePolicy, MergeProgress};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 

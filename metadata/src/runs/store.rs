@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_core::follow::Receiver;
+use cairn_lsm::{Rows, RowsError, RunId, RunSet};
 use cairn_oplog::{LogRecord, OpLog};
-use cairn_rows::{Rows, RowsError, RunId, RunSet};
 use tokio::sync::{Mutex as TurnMutex, MutexGuard as Turn, Notify};
 use tokio_util::sync::CancellationToken;
 

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::LogIndex;
-use cairn_machine::rows::quarantine::first_counter_after_renewal;
+use cairn_state_machine::rows::quarantine::first_counter_after_renewal;
 
 /// The bits of the counter that keep running when it jumps, so that its low bits stay evenly distributed.
 const RUNNING_BITS: u64 = 0xFFFF;

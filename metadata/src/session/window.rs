@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use cairn_machine::rows::session::SESSION_SLOTS;
+use cairn_state_machine::rows::session::SESSION_SLOTS;
 use tokio::sync::Semaphore;
 
 /// Which numbers are given and which of them are answered. Pure.

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use cairn_core::LogIndex;
-use cairn_machine::Row;
-use cairn_machine::rows::session::SessionKind;
-use cairn_machine::rows::topology::{NodeRow, VoterRow};
+use cairn_state_machine::Row;
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::rows::topology::{NodeRow, VoterRow};
 
 use super::cluster::{Cluster, node_id};
 use super::world::{value_of, within, write};
@@ -139,7 +139,7 @@ fn what_cannot_be_is_refused() {
 fn garbage_waits_for_the_runs_of_a_majority() {
     Cluster::run(24, async |cluster| {
         let client = cluster.form(3).await;
-        let due = || cairn_machine::due_until(&RowsAt(cluster.node(0).inner.rows.view())).unwrap();
+        let due = || cairn_state_machine::due_until(&RowsAt(cluster.node(0).inner.rows.view())).unwrap();
         for value in 0..400 {
             client.propose(vec![write(&format!("k{value}"), value)]).await.unwrap();
         }

@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cairn_core::{BucketId, BucketName, ObjectKey, SessionId};
-use cairn_machine::operation::{Conditions, EtagCondition, NewContent};
-use cairn_machine::rows::object::{Attributes, ContentHeaders, Etag};
-use cairn_machine::rows::profile::ProfileId;
-use cairn_machine::rows::session::SessionKind;
-use cairn_machine::{Operation, Outcome, Refusal};
+use cairn_state_machine::operation::{Conditions, EtagCondition, NewContent};
+use cairn_state_machine::rows::object::{Attributes, ContentHeaders, Etag};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::{Operation, Outcome, Refusal};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;

@@ -4,12 +4,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_core::{BucketId, BucketName, ObjectKey, VersionId, WallTime};
-use cairn_machine::operation::{Conditions, NewContent, VersionChoice};
-use cairn_machine::rows::lock::{BucketLock, Retention, RetentionMode, VersionLock};
-use cairn_machine::rows::object::{Attributes, ContentHeaders, Etag};
-use cairn_machine::rows::profile::ProfileId;
-use cairn_machine::rows::session::SessionKind;
-use cairn_machine::{Operation, Outcome, Refusal};
+use cairn_state_machine::operation::{Conditions, NewContent, VersionChoice};
+use cairn_state_machine::rows::lock::{BucketLock, Retention, RetentionMode, VersionLock};
+use cairn_state_machine::rows::object::{Attributes, ContentHeaders, Etag};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::{Operation, Outcome, Refusal};
 
 use super::cluster::Cluster;
 use super::world::{World, gateway};

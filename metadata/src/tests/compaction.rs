@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use cairn_core::LogIndex;
 use cairn_journal::files::faulty::Operation as Disk;
-use cairn_machine::due_until;
-use cairn_rows::RunId;
-use cairn_rows::run::format::{HEADER_BYTES, Header};
-use cairn_rows::run_set::RUNS_MAX;
+use cairn_lsm::RunId;
+use cairn_lsm::run::format::{HEADER_BYTES, Header};
+use cairn_lsm::run_set::RUNS_MAX;
+use cairn_state_machine::due_until;
 
 use super::world::{DRIVES, World, dir, gateway, until, value_of, write};
 use crate::{Client, HistoryPolicy, MetadataNode};

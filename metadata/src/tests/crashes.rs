@@ -77,7 +77,9 @@ fn lives(seed: u64) -> Vec<(u64, u64)> {
                 check(&node, &ledger, seed).await;
                 world.files.power_off_after(changes);
             }
-            let Ok(client) = node.client(cairn_machine::rows::session::SessionKind::Gateway).await else { return };
+            let Ok(client) = node.client(cairn_state_machine::rows::session::SessionKind::Gateway).await else {
+                return;
+            };
             let writers = (0..WRITERS).map(|writer| work(client.clone(), writer, ledger.clone(), seed));
             futures::future::join_all(writers).await;
         });

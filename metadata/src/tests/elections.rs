@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_machine::rows::session::SessionKind;
+use cairn_state_machine::rows::session::SessionKind;
 use futures::future::{join, join_all};
 use tokio::time::Instant;
 

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{NodeId, WallTime};
 use cairn_journal::files::faulty::{FaultPlan, FaultyFiles};
-use cairn_machine::{Batch, FUNCTION_VERSION, Operation, Outcome, Proposal, Refusal};
-use cairn_rows::{MemoryOverlays, Rows, RowsOptions, RunSet};
+use cairn_lsm::{MemoryOverlays, Rows, RowsOptions, RunSet};
+use cairn_state_machine::{Batch, FUNCTION_VERSION, Operation, Outcome, Proposal, Refusal};
 use tokio_util::sync::CancellationToken;
 
 use super::world::{form, write};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_machine::rows::session::SessionKind;
+use cairn_state_machine::rows::session::SessionKind;
 
 use super::cluster::{Cluster, STORM};
 use super::world::{until, value_of, within, write};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::BucketName;
-use cairn_machine::rows::bucket::Versioning;
-use cairn_machine::{Operation, Outcome, Refusal};
+use cairn_state_machine::rows::bucket::Versioning;
+use cairn_state_machine::{Operation, Outcome, Refusal};
 
 use super::world::{World, gateway, until, value_of, within, write};
 use crate::session::Session;

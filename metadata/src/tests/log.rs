@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use cairn_core::{BucketName, LogIndex};
-use cairn_machine::rows::session::SessionKind;
-use cairn_machine::{Operation, Refusal};
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::{Operation, Refusal};
 
 use super::cluster::Cluster;
 use super::world::{World, gateway, until, within, write};

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use cairn_core::BucketName;
-use cairn_machine::rows::bucket::BucketNameRow;
-use cairn_machine::rows::session::SessionKind;
-use cairn_machine::{Operation, Outcome, Row};
+use cairn_state_machine::rows::bucket::BucketNameRow;
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::{Operation, Outcome, Row};
 use futures::future::{join, join_all};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

@@ -1,6 +1,6 @@
 //! Entries of the log that no drive can give back any more: the node says which, and neither guesses nor passes them over.
 
-use cairn_machine::Operation;
+use cairn_state_machine::Operation;
 
 use super::world::{DRIVES, World, dir, gateway, write};
 use crate::{CutPolicy, NodeFailure, StartError};

@@ -5,12 +5,12 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use cairn_core::{BucketId, BucketName, DriveId, ExtentId, Geometry, LogIndex, ObjectKey, StripeId, StripeShape};
-use cairn_machine::operation::{Conditions, EtagCondition, NewContent, NewExtent, NewPlace, VersionChoice};
-use cairn_machine::rows::bucket::Versioning;
-use cairn_machine::rows::object::{Attributes, ContentHeaders, Etag};
-use cairn_machine::rows::profile::ProfileId;
-use cairn_machine::rows::stripe::PlacedChunk;
-use cairn_machine::{MapRows, Operation, Outcome, RowSource, apply};
+use cairn_state_machine::operation::{Conditions, EtagCondition, NewContent, NewExtent, NewPlace, VersionChoice};
+use cairn_state_machine::rows::bucket::Versioning;
+use cairn_state_machine::rows::object::{Attributes, ContentHeaders, Etag};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::stripe::PlacedChunk;
+use cairn_state_machine::{MapRows, Operation, Outcome, RowSource, apply};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

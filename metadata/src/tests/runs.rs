@@ -5,9 +5,9 @@ use std::time::Duration;
 use cairn_core::{DriveId, Geometry, StripeId, StripeShape};
 use cairn_journal::files::Files;
 use cairn_journal::files::faulty::Operation as Disk;
-use cairn_machine::rows::session::SessionKind;
-use cairn_machine::rows::stripe::PlacedChunk;
-use cairn_machine::{Operation, Outcome, due_until};
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::rows::stripe::PlacedChunk;
+use cairn_state_machine::{Operation, Outcome, due_until};
 
 use super::cluster::Cluster;
 use super::world::{DRIVES, World, at, dir, gateway, until, value_of, within, write};

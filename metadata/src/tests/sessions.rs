@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use cairn_core::NodeId;
 use cairn_core::{LogIndex, SessionId};
-use cairn_machine::rows::session::{Lease, LeaseRow, SessionKind, SessionRow};
-use cairn_machine::{Operation, Outcome, Row};
+use cairn_state_machine::rows::session::{Lease, LeaseRow, SessionKind, SessionRow};
+use cairn_state_machine::{Operation, Outcome, Row};
 
 use super::world::{NODE, World, gateway, within, write};
 use crate::view::RowsAt;

@@ -50,7 +50,7 @@ fn a_crowd_without_a_majority_is_told_within_the_deadline_and_leaves_nothing_beh
     Cluster::run(75, async |cluster| {
         let client = cluster.form(3).await;
         let leader = cluster.leader().await;
-        let here = cluster.node(leader).client(cairn_machine::rows::session::SessionKind::Gateway).await.unwrap();
+        let here = cluster.node(leader).client(cairn_state_machine::rows::session::SessionKind::Gateway).await.unwrap();
         cluster.net.part(&[leader]);
         let (deadline, began) = (cluster.node(leader).inner.config.deadline, Instant::now());
         let ask = |n: u64| {

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use cairn_core::LogIndex;
-use cairn_machine::rows::cluster::ClusterRow;
-use cairn_machine::rows::session::SessionKind;
-use cairn_machine::{FUNCTION_VERSION, Operation, Row};
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::{FUNCTION_VERSION, Operation, Row};
 
 use super::cluster::Cluster;
 use super::world::{until, value_of, within, write};

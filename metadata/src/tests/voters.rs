@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_machine::rows::session::SessionKind;
+use cairn_state_machine::rows::session::SessionKind;
 use futures::FutureExt;
 use futures::future::join_all;
 use tokio::time::Instant;
@@ -222,11 +222,12 @@ fn a_request_has_one_effect_however_often_it_is_lost() {
         let mut unknown = 0;
         for n in 0..60 {
             let name = cairn_core::BucketName::new(format!("bucket-{n}")).unwrap();
-            let create = cairn_machine::Operation::CreateBucket { name, owner: "root".into(), lock: None, acl: None };
+            let create =
+                cairn_state_machine::Operation::CreateBucket { name, owner: "root".into(), lock: None, acl: None };
             // Done twice it would be refused: the bucket exists.
             match client.propose(vec![create]).await {
                 Ok(outcomes) => {
-                    assert!(matches!(outcomes[..], [cairn_machine::Outcome::BucketCreated(_)]), "{outcomes:?}");
+                    assert!(matches!(outcomes[..], [cairn_state_machine::Outcome::BucketCreated(_)]), "{outcomes:?}");
                 }
                 Err(ProposeError::Unavailable(_)) => unknown += 1,
                 Err(error) => panic!("{error}"),

@@ -9,12 +9,12 @@ use std::time::Duration;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{Clock, ClusterId, DriveId, Elapsed, Entropy, Geometry, LogIndex, NodeId, WallTime};
 use cairn_journal::files::faulty::{FaultPlan, FaultyFiles};
-use cairn_machine::operation::NewDrive;
-use cairn_machine::rows::access_key::AccessKeyRow;
-use cairn_machine::rows::session::SessionKind;
-use cairn_machine::{Operation, Row};
+use cairn_lsm::{MemoryOverlays, RowsOptions};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, Shell, VoterId};
-use cairn_rows::{MemoryOverlays, RowsOptions};
+use cairn_state_machine::operation::NewDrive;
+use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::{Operation, Row};
 use tokio::time::Instant;
 
 use crate::{Client, CutPolicy, HistoryPolicy, MetadataNode, NodeConfig, StartError, View, Work};

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use cairn_core::{ChunkName, DriveId};
-use cairn_machine::row::Table;
-use cairn_machine::rows::garbage::{GarbageKey, GarbageRow};
-use cairn_machine::{RowError, RowSource};
+use cairn_state_machine::row::Table;
+use cairn_state_machine::rows::garbage::{GarbageKey, GarbageRow};
+use cairn_state_machine::{RowError, RowSource};
 
 use super::{PAGE, damaged, scan_table};
 
@@ -84,7 +84,7 @@ fn is_in(chunk: &ChunkName, bits: u64, part: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use cairn_core::{LogIndex, SessionId, StripeId, WriteId};
-    use cairn_machine::{MapRows, Row};
+    use cairn_state_machine::{MapRows, Row};
 
     use super::*;
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use cairn_core::chunk_store::{ChunkStat, RangeDigester};
 use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, StripeId, WriteId};
-use cairn_machine::rows::stripe::StripeRow;
-use cairn_machine::rows::topology::DriveState;
-use cairn_machine::{RowError, RowSource};
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::topology::DriveState;
+use cairn_state_machine::{RowError, RowSource};
 
 use super::PAGE;
 use super::garbage::Garbage;

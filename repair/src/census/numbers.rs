@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use cairn_core::DriveId;
-use cairn_machine::rows::stripe::StripeRow;
-use cairn_machine::rows::topology::DriveRow;
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::topology::DriveRow;
 
 /// The drives that the log knows, numbered in the order of their ids.
 #[derive(Debug)]

@@ -9,9 +9,9 @@ use cairn_core::entropy::SeededEntropy;
 use cairn_core::{
     ChunkError, ChunkHead, ChunkRecord, ChunkSlice, ChunkStore, Entropy as _, LogIndex, NodeId, SessionId, StripeShape,
 };
-use cairn_machine::MapRows;
-use cairn_machine::rows::quarantine::EndedSessionRow;
-use cairn_machine::rows::stripe::PlacedChunk;
+use cairn_state_machine::MapRows;
+use cairn_state_machine::rows::quarantine::EndedSessionRow;
+use cairn_state_machine::rows::stripe::PlacedChunk;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 

@@ -3,8 +3,8 @@
 //! It is a part of writing, so it goes as fast as it can. A pause holds it like everything else that moves data: what then comes beyond
 //! what the metadata may carry is coded by those who write.
 
-use cairn_machine::Row;
-use cairn_machine::rows::repair::RepairWishesRow;
+use cairn_state_machine::Row;
+use cairn_state_machine::rows::repair::RepairWishesRow;
 use tokio_util::sync::CancellationToken;
 
 use super::failed;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::{DriveId, Drives};
-use cairn_machine::rows::repair::RepairWishesRow;
-use cairn_machine::rows::topology::DriveState;
-use cairn_machine::{Row, RowError, RowSource};
 use cairn_metadata::Client;
+use cairn_state_machine::rows::repair::RepairWishesRow;
+use cairn_state_machine::rows::topology::DriveState;
+use cairn_state_machine::{Row, RowError, RowSource};
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;

@@ -5,11 +5,11 @@
 
 use std::ops::ControlFlow;
 
-use cairn_machine::row::{Row, Table};
-use cairn_machine::rows::manifest::{ManifestId, ManifestRow, ManifestState};
-use cairn_machine::rows::session::SessionRow;
-use cairn_machine::{Operation, Outcome, RowError, RowSource};
 use cairn_metadata::Client;
+use cairn_state_machine::row::{Row, Table};
+use cairn_state_machine::rows::manifest::{ManifestId, ManifestRow, ManifestState};
+use cairn_state_machine::rows::session::SessionRow;
+use cairn_state_machine::{Operation, Outcome, RowError, RowSource};
 
 use crate::census::scan_table;
 use crate::error::RepairError;
@@ -69,7 +69,7 @@ impl Abandoning {
 #[cfg(test)]
 mod tests {
     use cairn_core::{SessionId, WriteId};
-    use cairn_machine::MapRows;
+    use cairn_state_machine::MapRows;
 
     use super::*;
 

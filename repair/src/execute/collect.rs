@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use cairn_core::chunk_store::DOOMED_MAX;
 use cairn_core::{ChunkError, DriveId, Drives, LogIndex};
-use cairn_machine::row::{Row, Table};
-use cairn_machine::rows::garbage::{GarbageKey, GarbageRow};
-use cairn_machine::rows::topology::{DriveRow, DriveState};
-use cairn_machine::{Operation, Outcome, RowError, RowSource};
 use cairn_metadata::Client;
+use cairn_state_machine::row::{Row, Table};
+use cairn_state_machine::rows::garbage::{GarbageKey, GarbageRow};
+use cairn_state_machine::rows::topology::{DriveRow, DriveState};
+use cairn_state_machine::{Operation, Outcome, RowError, RowSource};
 use futures::future::join_all;
 use tokio::time::Instant;
 
@@ -111,7 +111,7 @@ async fn delete(
 }
 
 fn due(rows: &impl RowSource, round: &mut Round) -> Result<Vec<(GarbageKey, GarbageRow)>, RowError> {
-    let now = cairn_machine::due_until(rows)?;
+    let now = cairn_state_machine::due_until(rows)?;
     let until = now.min(*round.until.get_or_insert(now));
     let from = round.behind.map_or(vec![Table::Garbage as u8], |last| [&GarbageRow::key(&last)[..], &[0]].concat());
     let mut due = Vec::new();

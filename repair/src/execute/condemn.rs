@@ -1,7 +1,7 @@
 //! Condemning orphans: the only way in which a chunk that no row names becomes garbage.
 
-use cairn_machine::{Operation, Outcome};
 use cairn_metadata::Client;
+use cairn_state_machine::{Operation, Outcome};
 
 use crate::error::RepairError;
 use crate::plan::Orphan;

@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use cairn_core::chunk::ChunkRecord;
 use cairn_core::{ChunkName, DriveId, StripeId};
 use cairn_erasure::{ChunkPlace, ChunkSource, StripePlaces};
-use cairn_machine::rows::stripe::{PlacedChunk, StripeRow};
-use cairn_machine::{Operation, Outcome};
 use cairn_placement::{Layout, Stripes};
+use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
+use cairn_state_machine::{Operation, Outcome};
 use tokio_util::sync::CancellationToken;
 
 use crate::daemon::RepairParts;

@@ -6,9 +6,9 @@
 //! - One that was lost, once every position was rebuilt elsewhere and no garbage is counted. Only where no node is watched: of a
 //!   node that may come back the drive may come back as well, however little it is missed, and from there no road would lead.
 
-use cairn_machine::rows::topology::{DriveLedgerRow, DriveState};
-use cairn_machine::{Operation, Outcome, Row};
 use cairn_metadata::Client;
+use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState};
+use cairn_state_machine::{Operation, Outcome, Row};
 
 use crate::census::{drive_states, standard};
 use crate::error::RepairError;

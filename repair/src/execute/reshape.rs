@@ -15,10 +15,10 @@ use bytes::Bytes;
 use cairn_core::StripeId;
 use cairn_core::stripe::LARGE_BLOCK_BYTES;
 use cairn_erasure::{ChunkPlace, StripePlaces, read_toc};
-use cairn_machine::rows::extent::{ExtentPlace, ExtentRow};
-use cairn_machine::rows::stripe::{StripeLiveRow, StripeRow};
-use cairn_machine::{Operation, Outcome, Row, RowSource};
 use cairn_placement::{Packing, PendingExtent, Placed, Stripes};
+use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
+use cairn_state_machine::{Operation, Outcome, Row, RowSource};
 use futures::StreamExt;
 use futures::future::try_join_all;
 

@@ -11,11 +11,11 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use cairn_machine::row::{Row, Table};
-use cairn_machine::rows::manifest::{ManifestId, ManifestRow, RetirementRow};
-use cairn_machine::rows::upload::{UploadId, UploadRetirementRow};
-use cairn_machine::{Operation, Outcome, RowError, RowSource};
 use cairn_metadata::Client;
+use cairn_state_machine::row::{Row, Table};
+use cairn_state_machine::rows::manifest::{ManifestId, ManifestRow, RetirementRow};
+use cairn_state_machine::rows::upload::{UploadId, UploadRetirementRow};
+use cairn_state_machine::{Operation, Outcome, RowError, RowSource};
 
 use crate::census::scan_table;
 use crate::error::RepairError;
@@ -125,8 +125,8 @@ fn plan(rows: &impl RowSource) -> Result<Vec<Step>, RowError> {
 #[cfg(test)]
 mod tests {
     use cairn_core::{LogIndex, SessionId, VersionId, WriteId};
-    use cairn_machine::MapRows;
-    use cairn_machine::rows::manifest::ManifestState;
+    use cairn_state_machine::MapRows;
+    use cairn_state_machine::rows::manifest::ManifestState;
 
     use super::*;
 

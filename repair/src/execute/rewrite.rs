@@ -8,12 +8,12 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use cairn_core::ExtentId;
 use cairn_core::units::{MIB, STRIPE_EXTENTS_MAX};
-use cairn_machine::row::{Row, Table};
-use cairn_machine::rows::extent::{ExtentPlace, ExtentRow};
-use cairn_machine::rows::here::{HereLedgerRow, HereRow};
-use cairn_machine::rows::profile::ProfileId;
-use cairn_machine::{Operation, Outcome, RowError, RowSource};
 use cairn_placement::{Packing, PendingExtent, Placed, Stripes};
+use cairn_state_machine::row::{Row, Table};
+use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::here::{HereLedgerRow, HereRow};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::{Operation, Outcome, RowError, RowSource};
 
 use crate::census::{damaged, scan_table};
 use crate::error::RepairError;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use cairn_core::{DriveId, NodeId};
-use cairn_machine::row::{Row, Table};
-use cairn_machine::rows::topology::{DriveRow, NodeRow};
-use cairn_machine::{RowError, RowSource};
+use cairn_state_machine::row::{Row, Table};
+use cairn_state_machine::rows::topology::{DriveRow, NodeRow};
+use cairn_state_machine::{RowError, RowSource};
 
 /// Where each drive is, and the least that a stripe was found to survive.
 #[derive(Debug, Default)]
@@ -88,8 +88,8 @@ fn survived(counts: &mut [(u32, u8)], k: usize) -> u8 {
 #[cfg(test)]
 mod tests {
     use cairn_core::{LogIndex, WallTime};
-    use cairn_machine::MapRows;
-    use cairn_machine::rows::topology::DriveState;
+    use cairn_state_machine::MapRows;
+    use cairn_state_machine::rows::topology::DriveState;
 
     use super::super::tests::stripe;
     use super::*;

@@ -10,12 +10,12 @@ use core::str::FromStr;
 use std::collections::HashMap;
 
 use cairn_core::{BucketId, ObjectKey, StripeId};
-use cairn_machine::row::{Row, Table, prefix_end};
-use cairn_machine::rows::extent::{ExtentPlace, ExtentRow};
-use cairn_machine::rows::object::{Content, ExtentRange, ObjectRow, OlderVersionRow};
-use cairn_machine::rows::stripe::StripeRow;
-use cairn_machine::{RowError, RowSource};
 use cairn_metadata::query::{self, LocatedPlace};
+use cairn_state_machine::row::{Row, Table, prefix_end};
+use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::object::{Content, ExtentRange, ObjectRow, OlderVersionRow};
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::{RowError, RowSource};
 
 use super::{Away, Standing};
 

@@ -1,7 +1,7 @@
 //! Positions that are sound and are to be elsewhere: those on drives that are drained, and those that the ring would put elsewhere.
 
 use cairn_core::{DriveId, StripeId};
-use cairn_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::stripe::StripeRow;
 
 use crate::jobs::JobKind;
 

@@ -8,9 +8,9 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use cairn_core::{BucketId, Elapsed, LogIndex};
-use cairn_machine::rows::profile::ProfileId;
-use cairn_machine::rows::upload::{UploadId, UploadRow};
-use cairn_machine::{Row, RowError, RowSource};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::upload::{UploadId, UploadRow};
+use cairn_state_machine::{Row, RowError, RowSource};
 
 /// A bucket, from when this daemon saw that it is to have another profile.
 #[derive(Debug)]

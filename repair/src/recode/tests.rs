@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use cairn_core::{DriveId, Elapsed, LogIndex, SessionId, StripeShape, VersionId, WallTime, WriteId};
-use cairn_machine::MapRows;
-use cairn_machine::rows::object::{Attributes, Content, ContentHeaders, Etag, ExtentRange, VersionKind};
-use cairn_machine::rows::stripe::PlacedChunk;
-use cairn_machine::rows::upload::{UploadId, UploadRow};
+use cairn_state_machine::MapRows;
+use cairn_state_machine::rows::object::{Attributes, Content, ContentHeaders, Etag, ExtentRange, VersionKind};
+use cairn_state_machine::rows::stripe::PlacedChunk;
+use cairn_state_machine::rows::upload::{UploadId, UploadRow};
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Which stripes change their geometry, and when.
 
 use cairn_core::{LogIndex, NodeId, SessionId, StripeShape, WriteId};
-use cairn_machine::rows::stripe::PlacedChunk;
+use cairn_state_machine::rows::stripe::PlacedChunk;
 
 use super::*;
 

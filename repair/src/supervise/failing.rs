@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_core::{ChunkStore, DriveId, Drives, Elapsed, NodeId};
-use cairn_machine::rows::topology::{DriveRow, DriveState};
+use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use futures::future::join_all;
 
 use super::{NodeStanding, Standings};

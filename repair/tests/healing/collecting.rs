@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use cairn_core::{ChunkName, ChunkRecord, ChunkStore as _, DriveId};
 use cairn_erasure::testing::{DriveFault, MemoryDrive};
-use cairn_machine::rows::topology::DriveState;
 use cairn_placement::Packing;
 use cairn_repair::execute::collect::{Round, collect};
+use cairn_state_machine::rows::topology::DriveState;
 
 use crate::world::{World, run};
 

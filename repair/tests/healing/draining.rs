@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use cairn_core::DriveId;
 use cairn_erasure::testing::DriveFault;
-use cairn_machine::rows::topology::DriveState::{Active, Draining, Lost, Removed};
 use cairn_placement::Packing;
 use cairn_repair::drain::{CannotDrain, Devices, plan};
 use cairn_repair::jobs::JobKind;
+use cairn_state_machine::rows::topology::DriveState::{Active, Draining, Lost, Removed};
 
 use crate::world::{Daemon, World, run};
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use cairn_erasure::testing::DriveFault;
-use cairn_machine::rows::topology::DriveState::Active;
 use cairn_placement::Packing;
 use cairn_repair::{Leadership, NodeStanding, Redundancy};
+use cairn_state_machine::rows::topology::DriveState::Active;
 
 use crate::world::{NODE, run};
 

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use cairn_core::units::KIB;
 use cairn_core::{ObjectKey, WallTime};
-use cairn_machine::operation::Operation;
-use cairn_machine::rows::bucket::Versioning;
-use cairn_machine::rows::config::BucketConfig;
-use cairn_machine::rows::lifecycle::{Day, Expiration, LifecycleFilter, LifecycleRule, NoncurrentExpiration};
-use cairn_machine::rows::profile::ProfileId;
-use cairn_machine::{Outcome, rows::object::ContentHeaders};
 use cairn_metadata::query::{self, UploadsRequest, VersionEntry, VersionRequest};
 use cairn_placement::Packing;
 use cairn_repair::{RepairConfig, RepairDaemon};
+use cairn_state_machine::operation::Operation;
+use cairn_state_machine::rows::bucket::Versioning;
+use cairn_state_machine::rows::config::BucketConfig;
+use cairn_state_machine::rows::lifecycle::{Day, Expiration, LifecycleFilter, LifecycleRule, NoncurrentExpiration};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::{Outcome, rows::object::ContentHeaders};
 
 use crate::world::{World, run};
 

@@ -11,11 +11,6 @@ use cairn_core::{
     ChunkError, ChunkHead, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, ExtentId, ObjectKey, StripeId,
 };
 use cairn_erasure::Faults;
-use cairn_machine::operation::{NewContent, NewExtent, NewPlace, Operation};
-use cairn_machine::rows::here::HereLedgerRow;
-use cairn_machine::rows::stripe::StripeRow;
-use cairn_machine::rows::topology::DriveState::{Active, Draining, Removed};
-use cairn_machine::{Conditions, Outcome, Row};
 use cairn_placement::Packing;
 use cairn_repair::daemon::RepairParts;
 use cairn_repair::error::RepairError;
@@ -25,6 +20,11 @@ use cairn_repair::jobs::JobKind;
 use cairn_repair::plan::relocation::Leaving;
 use cairn_repair::plan::{Rebuild, Relocation};
 use cairn_repair::{Meter, RepairConfig, RepairDaemon};
+use cairn_state_machine::operation::{NewContent, NewExtent, NewPlace, Operation};
+use cairn_state_machine::rows::here::HereLedgerRow;
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::topology::DriveState::{Active, Draining, Removed};
+use cairn_state_machine::{Conditions, Outcome, Row};
 use futures::future::{BoxFuture, join_all};
 
 use crate::races::{advance, another};

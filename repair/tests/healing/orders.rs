@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use cairn_erasure::testing::DriveFault;
-use cairn_machine::Operation;
-use cairn_machine::Outcome;
-use cairn_machine::operation::RepairOrder;
-use cairn_machine::rows::topology::DriveState::{Active, Draining, Lost, Removed};
 use cairn_repair::jobs::JobKind;
+use cairn_state_machine::Operation;
+use cairn_state_machine::Outcome;
+use cairn_state_machine::operation::RepairOrder;
+use cairn_state_machine::rows::topology::DriveState::{Active, Draining, Lost, Removed};
 
 use crate::moving::put_here;
 use crate::world::{World, run};

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use cairn_core::{Geometry, WallTime};
 use cairn_erasure::testing::DriveFault;
-use cairn_machine::rows::topology::DriveState::{Active, Lost};
 use cairn_placement::{Packing, Stripes};
 use cairn_repair::RepairConfig;
 use cairn_repair::census::{self, Scope};
 use cairn_repair::execute::reshape::reshape;
 use cairn_repair::plan::{Plan, Reshape, batches, check};
 use cairn_repair::sightings::Sightings;
+use cairn_state_machine::rows::topology::DriveState::{Active, Lost};
 
 use crate::world::{World, run};
 

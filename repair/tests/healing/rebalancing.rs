@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use cairn_core::DriveId;
 use cairn_erasure::testing::DriveFault;
-use cairn_machine::operation::RepairOrder;
-use cairn_machine::rows::repair::RepairWishesRow;
-use cairn_machine::{Operation, Outcome, Row};
 use cairn_repair::rebalance;
+use cairn_state_machine::operation::RepairOrder;
+use cairn_state_machine::rows::repair::RepairWishesRow;
+use cairn_state_machine::{Operation, Outcome, Row};
 
 use crate::world::{World, run};
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use cairn_core::DriveId;
 use cairn_erasure::testing::DriveFault;
-use cairn_machine::rows::topology::DriveState::{Active, Lost};
 use cairn_placement::Packing;
 use cairn_repair::jobs::JobKind;
 use cairn_repair::{NodeStanding, Redundancy, RepairConfig, RepairDaemon};
+use cairn_state_machine::rows::topology::DriveState::{Active, Lost};
 
 use crate::world::{Daemon, World, run};
 

@@ -7,12 +7,12 @@ use cairn_core::latency::Waits;
 use cairn_core::{ChunkError, ChunkName, DriveId, NodeId, StripeId};
 use cairn_erasure::Faults;
 use cairn_erasure::testing::DriveFault;
-use cairn_machine::operation::RepairOrder;
-use cairn_machine::rows::stripe::PlacedChunk;
-use cairn_machine::rows::topology::DriveState;
 use cairn_placement::Packing;
 use cairn_repair::damage::{Damage, Found, Position};
 use cairn_repair::{Elsewhere, FaultQueue, Leadership, RepairConfig, RepairDaemon, Reporting, ReportingParts};
+use cairn_state_machine::operation::RepairOrder;
+use cairn_state_machine::rows::stripe::PlacedChunk;
+use cairn_state_machine::rows::topology::DriveState;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 

@@ -16,21 +16,21 @@ use cairn_core::{
 use cairn_erasure::testing::{DriveFault, MemoryDrive, MemoryDrives, bytes_of};
 use cairn_erasure::{ChunkPlace, CodingPool, StripePlaces, StripeReader};
 use cairn_journal::files::faulty::{FaultPlan, FaultyFiles};
-use cairn_machine::operation::{NewContent, NewDrive, VersionChoice};
-use cairn_machine::rows::object::{Attributes, ContentHeaders, Etag};
-use cairn_machine::rows::profile::ProfileId;
-use cairn_machine::rows::session::SessionKind;
-use cairn_machine::rows::stripe::StripeRow;
-use cairn_machine::rows::topology::DriveState;
-use cairn_machine::{Conditions, Operation, Outcome, Row, RowSource, Table};
 use cairn_metadata::query::{self, LocatedPlace};
 use cairn_metadata::{Client, MetadataNode, NodeConfig, StartError, Work};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, Shell, VoterId};
 use cairn_placement::{Packing, PendingExtent, Stripes};
 use cairn_repair::daemon::RepairParts;
+use cairn_state_machine::operation::{NewContent, NewDrive, VersionChoice};
+use cairn_state_machine::rows::object::{Attributes, ContentHeaders, Etag};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::topology::DriveState;
+use cairn_state_machine::{Conditions, Operation, Outcome, Row, RowSource, Table};
 
+use cairn_lsm::{MemoryOverlays, RowsOptions};
 use cairn_repair::{FaultQueue, Meter, NodeStanding, Pace, Redundancy, RepairConfig, RepairDaemon, Standings};
-use cairn_rows::{MemoryOverlays, RowsOptions};
 use tokio::time::Instant;
 
 /// The node that runs.
@@ -299,7 +299,7 @@ impl World {
 
     /// The rows keep every invariant that has a checker.
     pub fn audit(&self) {
-        let findings = cairn_machine::check::check(&self.client.read_stale()).unwrap();
+        let findings = cairn_state_machine::check::check(&self.client.read_stale()).unwrap();
         assert!(findings.is_empty(), "{findings:#?}");
     }
 }

@@ -24,9 +24,9 @@ use cairn_core::follow;
 use cairn_gateway::GatewayConfig;
 use cairn_journal::Shell;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFiles, Operation, Snapshot};
+use cairn_lsm::MemoryOverlays;
 use cairn_metadata::{MetadataNode, SessionPolicy};
 use cairn_repair::RepairConfig;
-use cairn_rows::MemoryOverlays;
 use sha2::{Digest, Sha256};
 use tokio::time::sleep;
 
@@ -369,7 +369,7 @@ impl Machine {
             }),
             demanded: Some(Credentials { access_key: "simulated".into(), secret_key: "simulated-secret".into() }),
             first_key: None,
-            function: cairn_machine::FUNCTION_VERSION,
+            function: cairn_state_machine::FUNCTION_VERSION,
             tls: false,
         }
     }

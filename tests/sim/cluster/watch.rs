@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use cairn_core::{ChunkName, DriveId};
-use cairn_machine::row::table_end;
-use cairn_machine::rows::quarantine::QuarantineRow;
-use cairn_machine::rows::stripe::StripeRow;
-use cairn_machine::rows::topology::DriveState;
-use cairn_machine::{Row, RowSource, Table};
 use cairn_metadata::View;
 use cairn_repair::census::drive_states;
+use cairn_state_machine::row::table_end;
+use cairn_state_machine::rows::quarantine::QuarantineRow;
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::topology::DriveState;
+use cairn_state_machine::{Row, RowSource, Table};
 
 use super::machine::Running;
 
@@ -48,7 +48,7 @@ impl Watch {
     pub fn look(&mut self, view: &View) {
         let quarantine = QuarantineRow::get(view, &()).unwrap().unwrap_or_default();
         assert_eq!(quarantine.rollback_before.0, 0, "a crash or a partition was taken for a rollback");
-        let found = cairn_machine::check::check(view).unwrap();
+        let found = cairn_state_machine::check::check(view).unwrap();
         assert!(found.is_empty(), "at {:?}: {found:#?}", view.index());
         let index = view.index().0;
         if index <= self.index {

@@ -3,7 +3,7 @@
 use std::fmt::{Display, Write as _};
 
 use cairn_core::WallTime;
-use cairn_machine::rows::object::Attributes;
+use cairn_state_machine::rows::object::Attributes;
 use s3s::dto::Owner;
 use time::UtcDateTime;
 
@@ -128,8 +128,8 @@ impl Document {
 
 #[cfg(test)]
 mod tests {
-    use cairn_machine::rows::object::{Checksum, ChecksumKind, Etag};
-    use cairn_machine::rows::profile::ProfileId;
+    use cairn_state_machine::rows::object::{Checksum, ChecksumKind, Etag};
+    use cairn_state_machine::rows::profile::ProfileId;
     use proptest::prelude::*;
     use s3s::dto::{CommonPrefix, ListObjectsV2Output, Object};
     use s3s::xml::{Serialize as _, Serializer};

@@ -4,8 +4,8 @@ use cairn_core::LogIndex;
 use cairn_core::units::MIB;
 use cairn_erasure::testing::bytes_of;
 use cairn_gateway::GatewayConfig;
-use cairn_machine::Row;
-use cairn_machine::rows::session::SessionRow;
+use cairn_state_machine::Row;
+use cairn_state_machine::rows::session::SessionRow;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 

@@ -1,7 +1,7 @@
 //! Completions that are right, wrong, conditional and long.
 
 use cairn_erasure::testing::bytes_of;
-use cairn_machine::Table;
+use cairn_state_machine::Table;
 
 use super::{PART, Upload, range, same, server, tag};
 

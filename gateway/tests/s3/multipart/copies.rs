@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use cairn_erasure::testing::bytes_of;
-use cairn_machine::Table;
+use cairn_state_machine::Table;
 
 use super::{PART, Upload, range, same, server, server_of_short_extents, tag};
 

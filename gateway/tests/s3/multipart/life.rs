@@ -2,7 +2,7 @@
 
 use cairn_core::units::MIB;
 use cairn_erasure::testing::bytes_of;
-use cairn_machine::{Operation, Table};
+use cairn_state_machine::{Operation, Table};
 
 use super::{PART, Upload, range, same, server, server_of_short_extents, tag, tag_of_parts};
 

@@ -9,11 +9,11 @@ use cairn_core::units::MIB;
 use cairn_core::{ClusterId, DriveId, Entropy, NodeId};
 use cairn_journal::Files as _;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFiles};
-use cairn_machine::Operation;
-use cairn_machine::rows::session::SessionKind;
+use cairn_lsm::{MemoryOverlays, RowsOptions};
 use cairn_metadata::{Client, MetadataNode, NodeConfig, StartError, Work};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, Shell, VoterId};
-use cairn_rows::{MemoryOverlays, RowsOptions};
+use cairn_state_machine::Operation;
+use cairn_state_machine::rows::session::SessionKind;
 
 /// What must live as long as the client.
 pub struct Kept {

@@ -18,12 +18,12 @@ use cairn_core::{BucketName, ChunkStore as _, ClusterId, DriveId, Geometry, Node
 use cairn_erasure::CodingPool;
 use cairn_erasure::testing::{DriveFault, FaultLog, MemoryDrives};
 use cairn_gateway::{AdminApi, Gateway, GatewayConfig, SecretSealer, Surroundings};
-use cairn_machine::operation::{NewDrive, ProfileChange};
-use cairn_machine::rows::config::{BucketConfig, BucketProfile};
-use cairn_machine::rows::profile::ProfileId;
-use cairn_machine::rows::stripe::StripeRow;
-use cairn_machine::{FUNCTION_VERSION, Operation, Outcome, Row, RowSource, Table};
 use cairn_metadata::{Client, query};
+use cairn_state_machine::operation::{NewDrive, ProfileChange};
+use cairn_state_machine::rows::config::{BucketConfig, BucketProfile};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::{FUNCTION_VERSION, Operation, Outcome, Row, RowSource, Table};
 use http::{Method, StatusCode};
 use md5::{Digest as _, Md5};
 use tokio::net::TcpListener;
@@ -142,7 +142,7 @@ impl Server {
     /// Asserts that the rows keep every invariant that has a checker.
     #[track_caller]
     pub fn check(&self) {
-        let violations = cairn_machine::check::check(&self.metadata.read_stale()).unwrap();
+        let violations = cairn_state_machine::check::check(&self.metadata.read_stale()).unwrap();
         assert!(violations.is_empty(), "{violations:#?}");
     }
 

@@ -4,7 +4,7 @@ use core::ops::ControlFlow;
 use std::cell::Cell;
 
 use bytes::Bytes;
-use cairn_machine::RowSource;
+use cairn_state_machine::RowSource;
 
 use super::uploads::{id, row};
 use super::*;

@@ -1,10 +1,10 @@
 //! Places of ranges, against one that walks over every byte.
 
 use cairn_core::{DriveId, ExtentId, Geometry, SessionId, StripeId, StripeShape, WriteId};
-use cairn_machine::rows::extent::{ExtentPlace, ExtentRow};
-use cairn_machine::rows::manifest::{ManifestId, ManifestPageRow, ManifestRow, ManifestState};
-use cairn_machine::rows::object::ExtentRange;
-use cairn_machine::rows::stripe::{PlacedChunk, StripeRow};
+use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::manifest::{ManifestId, ManifestPageRow, ManifestRow, ManifestState};
+use cairn_state_machine::rows::object::ExtentRange;
+use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
 
 use super::*;
 

@@ -1,10 +1,10 @@
 //! Objects that were uploaded in parts: which parts there are, and where their bytes are, against walks over everything.
 
-use cairn_machine::rows::manifest::{
+use cairn_state_machine::rows::manifest::{
     ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, ManifestState, PartOfObject, PartsOf,
 };
-use cairn_machine::rows::object::{Checksum, ChecksumKind, ExtentRange};
-use cairn_machine::rows::upload::UploadId;
+use cairn_state_machine::rows::object::{Checksum, ChecksumKind, ExtentRange};
+use cairn_state_machine::rows::upload::UploadId;
 
 use super::locate::{assert_located, manifest_called, rows_of, write};
 use super::*;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_machine::rows::upload::{PartRow, UploadId, UploadRow};
+use cairn_state_machine::rows::upload::{PartRow, UploadId, UploadRow};
 
 use super::*;
 

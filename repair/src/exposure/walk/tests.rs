@@ -1,10 +1,10 @@
 //! A walk in steps of any length, written down between them, sees what a whole one sees.
 
 use cairn_core::{DriveId, ExtentId, LogIndex, SessionId, VersionId, WallTime, WriteId};
-use cairn_machine::MapRows;
-use cairn_machine::rows::manifest::{ManifestId, ManifestPageRow, ManifestRow, ManifestState};
-use cairn_machine::rows::object::{Attributes, ContentHeaders, Etag, VersionKind};
-use cairn_machine::rows::profile::ProfileId;
+use cairn_state_machine::MapRows;
+use cairn_state_machine::rows::manifest::{ManifestId, ManifestPageRow, ManifestRow, ManifestState};
+use cairn_state_machine::rows::object::{Attributes, ContentHeaders, Etag, VersionKind};
+use cairn_state_machine::rows::profile::ProfileId;
 
 use super::super::tests::stripe;
 use super::*;

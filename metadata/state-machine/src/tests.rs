@@ -1,7 +1,7 @@
 //! What rows and operations look like as bytes. What is written down in `golden/` is what lies in logs and runs: a test
 //! that fails here says that data of an earlier release would not be read.
 //!
-//! `CAIRN_GOLDEN=write cargo test -p cairn-machine golden` writes the files anew, for a row or an operation that is new.
+//! `CAIRN_GOLDEN=write cargo test -p cairn-state-machine golden` writes the files anew, for a row or an operation that is new.
 
 mod encryption;
 mod keys;

@@ -6,7 +6,7 @@ mod harness;
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
-use cairn_rows::{Incoming, Piece, Receiving, Rows, RowsError, RunRef, RunSet};
+use cairn_lsm::{Incoming, Piece, Receiving, Rows, RowsError, RunRef, RunSet};
 use harness::*;
 
 /// A machine with two runs of some blocks.
@@ -140,5 +140,5 @@ fn a_run_or_a_block_that_is_not_there_is_not_sent() {
     let blocks = pieces(&from, &name, 1).len() as u32;
     assert!(from.piece(name.id, blocks, 1).unwrap().is_none());
     assert!(from.piece(name.id, u32::MAX, 1).unwrap().is_none());
-    assert!(from.piece(cairn_rows::RunId(4711), 0, 1).unwrap().is_none());
+    assert!(from.piece(cairn_lsm::RunId(4711), 0, 1).unwrap().is_none());
 }

@@ -21,11 +21,11 @@ use cairn_erasure::{
     ChunkPlace, ChunkSource, CodingPool, SealedExtent, StripeBuilder, StripeExtent, StripePlaces, StripeReader,
     StripeWriter, Targets, WriteStripeError,
 };
-use cairn_machine::operation::{Guard, NewExtent, NewPlace, Operation, ProfileChange};
-use cairn_machine::rows::profile::ProfileId;
-use cairn_machine::rows::stripe::PlacedChunk;
-use cairn_machine::{Outcome, Refusal, RowError};
 use cairn_metadata::{Client, WriteTicket};
+use cairn_state_machine::operation::{Guard, NewExtent, NewPlace, Operation, ProfileChange};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::stripe::PlacedChunk;
+use cairn_state_machine::{Outcome, Refusal, RowError};
 
 use crate::PlaceError;
 use crate::encrypted;

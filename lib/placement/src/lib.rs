@@ -17,8 +17,8 @@ pub mod stripes;
 pub mod topology;
 
 use cairn_erasure::{ReadStripeError, WriteStripeError};
-use cairn_machine::{Refusal, RowError};
 use cairn_metadata::ProposeError;
+use cairn_state_machine::{Refusal, RowError};
 
 pub use stripes::{Packing, PendingExtent, Placed, Stripes};
 pub use topology::{Layout, Topology, Usable};

@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use cairn_core::ring::RingDrive;
 use cairn_core::{DriveId, Drives, Geometry, LogIndex, NodeId, Ring};
-use cairn_machine::row::table_end;
-use cairn_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_machine::rows::topology::{DriveRow, DriveState, NodeRow};
-use cairn_machine::{Row, RowError, RowSource, Table};
 use cairn_metadata::Client;
+use cairn_state_machine::row::table_end;
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
+use cairn_state_machine::{Row, RowError, RowSource, Table};
 
 /// The tables that a layout is made of.
 const TABLES: [Table; 3] = [Table::Profile, Table::Node, Table::Drive];
@@ -186,7 +186,7 @@ fn foreign(key: &[u8]) -> RowError {
 #[cfg(test)]
 mod tests {
     use cairn_core::WallTime;
-    use cairn_machine::MapRows;
+    use cairn_state_machine::MapRows;
 
     use super::*;
 

@@ -11,10 +11,8 @@ use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_core::entropy::SeededEntropy;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFiles};
-use cairn_rows::{
-    MemoryOverlays, Merge, MergePlan, MergeProgress, Overlays, Row, Rows, RowsError, RowsOptions, RunSet,
-};
-use cairn_rows::{RunRef, View};
+use cairn_lsm::{MemoryOverlays, Merge, MergePlan, MergeProgress, Overlays, Row, Rows, RowsError, RowsOptions, RunSet};
+use cairn_lsm::{RunRef, View};
 
 pub type Map = BTreeMap<Bytes, Bytes>;
 

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFiles, Operation};
-use cairn_rows::overlay::{Overlay, OverlayError, Version};
-use cairn_rows::run::format::RunRefusal;
-use cairn_rows::{MemoryOverlays, Overlays, Row, Rows, RowsError, RunSet};
+use cairn_lsm::overlay::{Overlay, OverlayError, Version};
+use cairn_lsm::run::format::RunRefusal;
+use cairn_lsm::{MemoryOverlays, Overlays, Row, Rows, RowsError, RunSet};
 use harness::*;
 
 /// A machine with one run of some blocks, freshly opened so that nothing is cached.
@@ -393,7 +393,7 @@ fn one_merge_at_a_time_and_only_one_that_fits() {
     merge_all(rows.begin_merge(plan.clone(), &directories()).unwrap(), 100).unwrap();
     assert!(matches!(rows.begin_merge(plan, &directories()), Err(RowsError::UnfitPlan(_))));
     let mut over = rows.begin_merge(plan_of(&rows.run_set(), 0, 2), &directories()).unwrap();
-    while !matches!(over.step(1000).unwrap(), cairn_rows::MergeProgress::Done(_)) {}
+    while !matches!(over.step(1000).unwrap(), cairn_lsm::MergeProgress::Done(_)) {}
     assert!(matches!(over.step(1), Err(RowsError::MergeOver)));
 }
 

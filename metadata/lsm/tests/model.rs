@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
-use cairn_rows::{Row, Rows, RunSet, SledOverlays, View};
+use cairn_lsm::{Row, Rows, RunSet, SledOverlays, View};
 use harness::*;
 use proptest::prelude::*;
 

@@ -1,7 +1,7 @@
 //! The probe of the rows: what three lookups and a page of 1,000 cost over a million rows in runs and overlay, and what an
 //! overlay costs in sled and in memory.
 //!
-//! `cargo bench --ignore-rust-version -p cairn-rows --bench probe`. It is plain code and not a statistical bench, because
+//! `cargo bench --ignore-rust-version -p cairn-lsm --bench probe`. It is plain code and not a statistical bench, because
 //! each figure is a mean over many operations on data that takes a while to make. Reads and single writes are timed on the
 //! processor, cuts, merges and starts on the wall. The data is the same on every run. `PROBE_ROWS` changes the number of
 //! rows, `PROBE_DIR` where they are written, `PROBE_CACHE_MIB` the cache of blocks; `PROBE_MEMORY=sled` or `=memory` fills one overlay only and says how much memory
@@ -15,8 +15,8 @@ use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_core::entropy::SeededEntropy;
 use cairn_journal::files::real::RealFiles;
-use cairn_rows::overlay::Overlay;
-use cairn_rows::{
+use cairn_lsm::overlay::Overlay;
+use cairn_lsm::{
     CACHE_BYTES_DEFAULT, CUT_BYTES, MemoryOverlays, MergePolicy, MergeProgress, Overlays, Row, Rows, RowsOptions,
     RunSet, SledOverlays, View,
 };

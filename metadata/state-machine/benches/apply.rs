@@ -9,14 +9,14 @@ use cairn_core::{
     BucketId, BucketName, ClusterId, DriveId, ExtentId, Geometry, LogIndex, NodeId, ObjectKey, SessionId, StripeId,
     StripeShape, VersionId, WallTime, WriteId,
 };
-use cairn_machine::operation::{ChosenPart, Conditions, NewContent, NewDrive, NewExtent, NewPlace};
-use cairn_machine::rows::manifest::ManifestId;
-use cairn_machine::rows::object::{Attributes, ContentHeaders, Etag};
-use cairn_machine::rows::profile::ProfileId;
-use cairn_machine::rows::session::SessionKind;
-use cairn_machine::rows::stripe::PlacedChunk;
-use cairn_machine::rows::upload::UploadId;
-use cairn_machine::{Batch, FUNCTION_VERSION, MapRows, Operation, Outcome, Proposal, RequestId, apply};
+use cairn_state_machine::operation::{ChosenPart, Conditions, NewContent, NewDrive, NewExtent, NewPlace};
+use cairn_state_machine::rows::manifest::ManifestId;
+use cairn_state_machine::rows::object::{Attributes, ContentHeaders, Etag};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::rows::stripe::PlacedChunk;
+use cairn_state_machine::rows::upload::UploadId;
+use cairn_state_machine::{Batch, FUNCTION_VERSION, MapRows, Operation, Outcome, Proposal, RequestId, apply};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
 const PUTS: u64 = 64;
