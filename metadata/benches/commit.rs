@@ -1,8 +1,9 @@
-//! Commits on real files: what a voter with its log on three directories does, against what the device does.
+//! Commit latency and throughput on real files, for one voter with its log in three directories, compared with the raw
+//! device.
 //!
 //! ```text
-//! cargo bench -p cairn-metadata --bench commit            in a directory below the system's temporary one
-//! CAIRN_BENCH_DIR=/mnt/disk cargo bench ...               elsewhere
+//! cargo bench -p cairn-metadata --bench commit            in the system's temporary directory
+//! CAIRN_BENCH_DIR=/mnt/disk cargo bench ...               in another directory
 //! ```
 
 mod node;
@@ -23,23 +24,24 @@ use cairn_state_machine::operation::{NewExtent, NewPlace};
 use cairn_state_machine::rows::session::SessionKind;
 use node::COPIES;
 
-/// A lone object of 4 KiB travels in its commit; of a crowd only the names do.
+/// A single 4 KiB object is committed inline. Under load, objects are packed into stripes and commits carry only
+/// references.
 const OBJECT_BYTES: [usize; 2] = [4096, 64];
 const ROUND: Duration = Duration::from_secs(3);
 
 fn main() {
     let parent = std::env::var_os("CAIRN_BENCH_DIR").map_or_else(std::env::temp_dir, Into::into);
-    let dir = tempfile::Builder::new().prefix("cairn-commit").tempdir_in(parent).expect("a directory to work in");
+    let dir = tempfile::Builder::new().prefix("cairn-commit").tempdir_in(parent).expect("create a temporary directory");
     println!("{}: state machine {FUNCTION_VERSION}, {COPIES} directories", dir.path().display());
     bare(dir.path());
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
     runtime.block_on(measure(dir.path()));
 }
 
-/// What one write and one fdatasync of 8 KiB take: no commit can be quicker.
+/// Measures an 8 KiB write plus fdatasync, the lower bound for a commit.
 fn bare(dir: &Path) {
     let file = File::create(dir.join("bare")).expect("a file");
-    file.set_len(64 << 20).expect("room");
+    file.set_len(64 << 20).expect("preallocate the file");
     file.sync_all().expect("a sync");
     let mut times = Vec::new();
     for n in 0..400 {
@@ -48,12 +50,12 @@ fn bare(dir: &Path) {
         file.sync_data().expect("a sync");
         times.push(begin.elapsed());
     }
-    report("bare write and fdatasync of 8 KiB", &mut times);
+    report("raw write and fdatasync of 8 KiB", &mut times);
 }
 
 async fn measure(dir: &Path) {
     for bytes in OBJECT_BYTES {
-        // Each on a fresh log: nobody pays for merging the other's rows.
+        // Use a fresh log for each size, so that neither pays for compacting the other's rows.
         measure_objects(&dir.join(bytes.to_string()), bytes).await;
     }
 }
@@ -64,25 +66,26 @@ async fn measure_objects(dir: &Path, bytes: usize) {
     let client = node.client(SessionKind::Gateway).await.expect("a session");
     let bucket = node::bucket(&client, "bench").await;
 
-    // In turns, so that both meet the same noise. A start would not know what to make of this record; there is none.
+    // Alternate the two measurements so that both see the same noise. The dummy record would break a restart, but there
+    // is none.
     let (mut log_alone, mut commits) = (Vec::new(), Vec::new());
     for n in 0..500 {
         let begin = Instant::now();
         let record = LogRecord::Committed { payload: vec![7; bytes + 300].into() };
-        log.append(vec![record]).expect("the log runs").await.expect("a group");
+        log.append(vec![record]).expect("the log is running").await.expect("a group");
         log_alone.push(begin.elapsed());
         let begin = Instant::now();
         put(&client, bucket, &format!("lone/{n}"), bytes).await;
         commits.push(begin.elapsed());
     }
-    report("the log alone, as many bytes and what is around them", &mut log_alone);
-    report("a lone PUT", &mut commits);
+    report("log append of the same size", &mut log_alone);
+    report("a single PUT", &mut commits);
     for clients in [1, 8, 64, 512] {
         crowd(&node, &client, bucket, clients, bytes).await;
     }
     reads(&client, 64).await;
     client.close().await;
-    node.close().await.expect("it closes");
+    node.close().await.expect("close the node");
 }
 
 async fn put(client: &Client, bucket: BucketId, key: &str, bytes: usize) {
@@ -93,7 +96,7 @@ async fn put(client: &Client, bucket: BucketId, key: &str, bytes: usize) {
         place: NewPlace::Here(vec![7; bytes].into()),
     };
     let put = node::put(bucket, key, extent, client.session());
-    let outcomes = client.propose(vec![put]).await.expect("an answer");
+    let outcomes = client.propose(vec![put]).await.expect("a response");
     assert!(matches!(outcomes[..], [Outcome::Put { .. }]), "{outcomes:?}");
 }
 
@@ -109,7 +112,7 @@ async fn crowd(node: &MetadataNode, client: &Client, bucket: BucketId, clients: 
                 let mut count = 0;
                 while !stop.load(Ordering::Relaxed) {
                     let begin = Instant::now();
-                    put(&client, bucket, &format!("crowd/{clients}/{n}/{count}"), bytes).await;
+                    put(&client, bucket, &format!("concurrent/{clients}/{n}/{count}"), bytes).await;
                     times.push(begin.elapsed());
                     count += 1;
                 }
@@ -150,7 +153,8 @@ async fn reads(client: &Client, readers: u64) {
                 while !stop.load(Ordering::Relaxed) {
                     client.read().await.expect("a view");
                     count.fetch_add(1, Ordering::Relaxed);
-                    // A view is there at once: readers alone would let nobody else run, not even the clock that stops them.
+                    // Reads complete immediately, so without yielding the readers would starve the timer that stops
+                    // them.
                     tokio::task::consume_budget().await;
                 }
             })

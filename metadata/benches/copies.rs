@@ -1,9 +1,11 @@
-//! What copies cost: commits a second of 64 clients with the log on one directory and on three, by turns in one run, so that both meet
-//! the same noise. The directories share a device, which three disks do not.
+//! Compares commit throughput for 64 clients with one and with three copies of the log.
+//!
+//! The two configurations alternate so that both see the same noise. Unlike real drives, the directories share one
+//! device.
 //!
 //! ```text
-//! cargo bench -p cairn-metadata --bench copies            in a directory below the system's temporary one
-//! CAIRN_BENCH_DIR=/mnt/disk cargo bench ...               elsewhere
+//! cargo bench -p cairn-metadata --bench copies            in the system's temporary directory
+//! CAIRN_BENCH_DIR=/mnt/disk cargo bench ...               in another directory
 //! ```
 
 mod node;
@@ -22,12 +24,11 @@ const CLIENTS: usize = 64;
 const TURNS: usize = 8;
 const TURN: Duration = Duration::from_secs(2);
 
-/// The copies that are compared.
 const ON: [usize; 2] = [1, node::COPIES];
 
 fn main() {
     let parent = std::env::var_os("CAIRN_BENCH_DIR").map_or_else(std::env::temp_dir, Into::into);
-    let dir = tempfile::Builder::new().prefix("cairn-copies").tempdir_in(parent).expect("a directory to work in");
+    let dir = tempfile::Builder::new().prefix("cairn-copies").tempdir_in(parent).expect("create a temporary directory");
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
     runtime.block_on(async {
         for bytes in [4096, 64] {
@@ -58,13 +59,13 @@ fn main() {
             println!("{bytes} bytes: {:.2} of one copy", rates[1][TURNS / 2] / rates[0][TURNS / 2]);
             for (voter, client, _) in voters {
                 client.close().await;
-                voter.close().await.expect("it closes");
+                voter.close().await.expect("close the node");
             }
         }
     });
 }
 
-/// So many a second.
+/// Returns commits per second.
 async fn commits(client: &Client, bucket: BucketId, bytes: usize, turn: usize) -> f64 {
     let (stop, begin) = (Arc::new(AtomicBool::new(false)), Instant::now());
     let clients: Vec<_> = (0..CLIENTS)
@@ -80,7 +81,7 @@ async fn commits(client: &Client, bucket: BucketId, bytes: usize, turn: usize) -
                         place: NewPlace::Here(vec![7; bytes].into()),
                     };
                     let put = node::put(bucket, &format!("{bytes}/{turn}/{n}/{count}"), extent, client.session());
-                    let outcomes = client.propose(vec![put]).await.expect("an answer");
+                    let outcomes = client.propose(vec![put]).await.expect("a response");
                     assert!(matches!(outcomes[..], [Outcome::Put { .. }]), "{outcomes:?}");
                     count += 1;
                 }

@@ -1,9 +1,8 @@
-//! One very long object among many clients: what it costs the others while it is completed, and while it is taken apart. On
-//! real files, one voter.
+//! Measures how completing and deleting a very large object affects concurrent small commits. One voter, on real files.
 //!
 //! ```text
-//! cargo bench -p cairn-metadata --bench long              100,000 extents, each in a stripe of its own
-//! CAIRN_BENCH_PARTS=100 cargo bench ...                   12,800 of them
+//! cargo bench -p cairn-metadata --bench long              100,000 extents, each in its own stripe
+//! CAIRN_BENCH_PARTS=100 cargo bench ...                   12,800 extents
 //! ```
 
 mod node;
@@ -24,10 +23,9 @@ use cairn_state_machine::rows::stripe::PlacedChunk;
 use cairn_state_machine::rows::upload::{UploadId, UploadRetirementRow};
 use cairn_state_machine::{Operation, Outcome, Row, RowSource, Table};
 
-/// Extents of one part: a page of its manifest.
+/// Extents per part: one manifest page.
 const EXTENTS: u32 = 128;
 
-/// How long an extent is.
 const EXTENT_BYTES: u32 = 16 << 20;
 
 /// Parts on one page of the manifest of parts.
@@ -38,7 +36,7 @@ const CLIENTS: u64 = 64;
 fn main() {
     let parts = std::env::var("CAIRN_BENCH_PARTS").ok().and_then(|n| n.parse().ok()).unwrap_or(782);
     let parent = std::env::var_os("CAIRN_BENCH_DIR").map_or_else(std::env::temp_dir, Into::into);
-    let dir = tempfile::Builder::new().prefix("cairn-long").tempdir_in(parent).expect("a directory to work in");
+    let dir = tempfile::Builder::new().prefix("cairn-long").tempdir_in(parent).expect("create a temporary directory");
     println!("{} extents in {parts} parts, in {}", u32::from(parts) * EXTENTS, dir.path().display());
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
     runtime.block_on(async {
@@ -46,7 +44,7 @@ fn main() {
         let client = node.client(SessionKind::Gateway).await.expect("a session");
         measure(&client, node::bucket(&client, "bench").await, parts).await;
         client.close().await;
-        node.close().await.expect("it closes");
+        node.close().await.expect("close the node");
     });
 }
 
@@ -55,26 +53,26 @@ async fn measure(client: &Client, bucket: BucketId, parts: u16) {
     let began = Instant::now();
     let (upload, chosen) = long.upload(parts).await;
     println!("written in {:.1?}", began.elapsed());
-    beside(client, bucket, "at rest", tokio::time::sleep(Duration::from_secs(5))).await;
-    beside(client, bucket, "while it is completed, and its parts are given up", async {
+    beside(client, bucket, "baseline", tokio::time::sleep(Duration::from_secs(5))).await;
+    beside(client, bucket, "during completion and retirement of the parts", async {
         let began = Instant::now();
         long.complete(upload, &chosen).await;
         let completed = began.elapsed();
         let steps = retire(client).await;
-        println!("completed in {completed:.1?}, given up in {steps} steps more, {:.1?} in all", began.elapsed());
+        println!("completed in {completed:.1?}, parts retired in {steps} steps, {:.1?} in total", began.elapsed());
     })
     .await;
-    beside(client, bucket, "while it is deleted, and taken apart", async {
+    beside(client, bucket, "during deletion and retirement", async {
         let began = Instant::now();
         long.delete().await;
         let steps = retire(client).await;
-        println!("deleted and taken apart in {steps} steps, {:.1?}", began.elapsed());
+        println!("deleted and retired in {steps} steps, {:.1?}", began.elapsed());
     })
     .await;
-    beside(client, bucket, "at rest again", tokio::time::sleep(Duration::from_secs(5))).await;
+    beside(client, bucket, "baseline again", tokio::time::sleep(Duration::from_secs(5))).await;
 }
 
-/// What small commits take while something else is done.
+/// Measures small commits while `work` runs.
 async fn beside(client: &Client, bucket: BucketId, what: &str, work: impl Future<Output = ()>) {
     let stop = Arc::new(AtomicBool::new(false));
     let began = Instant::now();
@@ -109,7 +107,7 @@ async fn beside(client: &Client, bucket: BucketId, what: &str, work: impl Future
 }
 
 async fn one(client: &Client, operation: Operation) -> Outcome {
-    let outcome = client.propose(vec![operation]).await.expect("an answer").remove(0);
+    let outcome = client.propose(vec![operation]).await.expect("a response").remove(0);
     assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
     outcome
 }
@@ -141,8 +139,8 @@ impl Long<'_> {
         }
         let view = self.client.read().await.expect("a view");
         let chosen = (1..=parts).map(|number| {
-            let row = cairn_state_machine::rows::upload::PartRow::get(&view, &(upload, number)).expect("rows are read");
-            ChosenPart { number, version: row.expect("it was put").version }
+            let row = cairn_state_machine::rows::upload::PartRow::get(&view, &(upload, number)).expect("read rows");
+            ChosenPart { number, version: row.expect("the part exists").version }
         });
         (upload, chosen.collect())
     }
@@ -153,7 +151,7 @@ impl Long<'_> {
         let ticket = self.client.begin_write();
         let manifest = ManifestId(ticket.id());
         let geometry = Geometry::standard_for(6);
-        let shape = StripeShape::holding(u64::from(EXTENT_BYTES), geometry, 65_536).expect("it is short");
+        let shape = StripeShape::holding(u64::from(EXTENT_BYTES), geometry, 65_536).expect("a valid stripe size");
         let tickets: Vec<_> = (0..EXTENTS).map(|_| self.client.begin_write()).collect();
         let stripes: Vec<_> = tickets.iter().map(|ticket| StripeId(ticket.id())).collect();
         let mut operations: Vec<Operation> = Vec::new();
@@ -180,7 +178,7 @@ impl Long<'_> {
             content: NewContent::Manifest(manifest),
             session,
         });
-        let outcomes = self.client.propose(operations).await.expect("an answer");
+        let outcomes = self.client.propose(operations).await.expect("a response");
         assert!(!outcomes.iter().any(|outcome| matches!(outcome, Outcome::Refused(_))), "{outcomes:?}");
     }
 
@@ -192,7 +190,7 @@ impl Long<'_> {
             one(self.client, Operation::AddPartsPage { manifest, page, bucket, key, upload, parts }).await;
         }
         let (conditions, session) = (Conditions::default(), self.client.session());
-        let etag = Etag { md5: [8; 16], parts: Some(u16::try_from(chosen.len()).expect("there are fewer")) };
+        let etag = Etag { md5: [8; 16], parts: Some(u16::try_from(chosen.len()).expect("at most 10,000 parts")) };
         let checksum = None;
         let complete = Operation::CompleteUpload { bucket, key, upload, manifest, etag, checksum, conditions, session };
         one(self.client, complete).await;
@@ -205,7 +203,7 @@ impl Long<'_> {
     }
 }
 
-/// Takes apart what is retiring, as the repair daemon does: uploads before manifests, one page at a time.
+/// Runs all retirements like the repair daemon: uploads before manifests, one page at a time.
 async fn retire(client: &Client) -> u64 {
     let mut taken = 0;
     loop {
@@ -214,7 +212,7 @@ async fn retire(client: &Client) -> u64 {
             return taken;
         }
         for some in steps.chunks(1) {
-            let outcomes = client.propose(some.to_vec()).await.expect("an answer");
+            let outcomes = client.propose(some.to_vec()).await.expect("a response");
             taken += outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done)).count() as u64;
         }
     }
@@ -229,15 +227,15 @@ fn steps(view: &View) -> Vec<Operation> {
         steps.push(Operation::RetireUpload { upload });
         ControlFlow::Continue(())
     });
-    scanned.expect("rows are read");
+    scanned.expect("read rows");
     let (from, to) = table(Table::Retirement);
     let scanned = view.scan(&from, Some(&to), &mut |key, value| {
         let manifest = RetirementRow::parse_key(key).expect("a key");
         let next = RetirementRow::decode(key, value).expect("a row").next_page;
-        let head = ManifestRow::get(view, &manifest).expect("rows are read").expect("it is retiring");
+        let head = ManifestRow::get(view, &manifest).expect("read rows").expect("the retiring manifest exists");
         steps.extend((next..head.pages).map(|page| Operation::RetirePage { manifest, page }));
         if steps.len() < 256 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
-    scanned.expect("rows are read");
+    scanned.expect("read rows");
     steps
 }

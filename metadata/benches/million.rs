@@ -1,7 +1,7 @@
-//! What a million objects cost: rows and log for each, listings, an audit, and the next start. On real files.
+//! Measures a million objects on real files: space per object, listings, an audit and restart time.
 //!
 //! ```text
-//! cargo bench -p cairn-metadata --bench million           in a directory below the system's temporary one
+//! cargo bench -p cairn-metadata --bench million           in the system's temporary directory
 //! CAIRN_BENCH_OBJECTS=100000 CAIRN_BENCH_DIR=/mnt/disk cargo bench ...
 //! ```
 
@@ -23,19 +23,19 @@ use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::rows::stripe::PlacedChunk;
 use cairn_state_machine::{Operation, Outcome, RowError, RowSource};
 
-/// Keys of the small bucket, which pages of the large one are compared with.
+/// The size of the small bucket that serves as the baseline for listings.
 const FEW: u64 = 10_000;
 
-/// Prefixes that the large bucket's keys stand under.
+/// The number of common prefixes in the large bucket.
 const PREFIXES: u64 = 1000;
 
-/// How long runs stay the same when nothing is merged any more.
+/// Compaction is considered finished when the number of runs is stable for this long.
 const REST: Duration = Duration::from_secs(5);
 
 fn main() {
     let objects = std::env::var("CAIRN_BENCH_OBJECTS").ok().and_then(|n| n.parse().ok()).unwrap_or(1_000_000);
     let parent = std::env::var_os("CAIRN_BENCH_DIR").map_or_else(std::env::temp_dir, Into::into);
-    let dir = tempfile::Builder::new().prefix("cairn-million").tempdir_in(parent).expect("a directory to work in");
+    let dir = tempfile::Builder::new().prefix("cairn-million").tempdir_in(parent).expect("create a temporary directory");
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
     println!("{objects} objects in {}", dir.path().display());
     runtime.block_on(measure(dir.path(), objects));
@@ -63,24 +63,23 @@ async fn measure(dir: &Path, objects: u64) {
     );
     sizes(&client.read_stale(), objects);
     println!("bytes of runs for each object: {:.0}", after.rows.run_bytes as f64 / objects as f64);
-    print!("while runs are merged: ");
+    print!("during compaction: ");
     pages(&client.read().await.expect("a view"), few, many);
     rest(&node).await;
-    print!("at rest: ");
+    print!("after compaction: ");
     pages(&client.read().await.expect("a view"), few, many);
     audit(&client.read().await.expect("a view"));
     client.close().await;
-    node.close().await.expect("it closes");
+    node.close().await.expect("close the node");
     change_some(dir, many, objects).await;
     for _ in 0..3 {
         let began = Instant::now();
         let (node, _) = node::start(dir, node::OVERLAY_BYTES, node::COPIES).await;
-        println!("a start: {:.2?}, applied {} entries again", began.elapsed(), again(&node));
-        node.close().await.expect("it closes");
+        println!("restart: {:.2?}, replayed {} entries", began.elapsed(), again(&node));
+        node.close().await.expect("close the node");
     }
 }
 
-/// Waits until the runs have been the same for a while: those of a bucket that was just filled are still being merged.
 async fn rest(node: &MetadataNode) {
     let (mut known, mut since) = (node.status().rows.runs, Instant::now());
     while since.elapsed() < REST {
@@ -97,7 +96,7 @@ fn again(node: &MetadataNode) -> u64 {
     status.applied_index.0 - status.run_index.0
 }
 
-/// Puts objects of 4 KiB, packed, in the order of a hash of their numbers.
+/// Puts packed 4 KiB objects in scattered key order.
 async fn fill(client: &Client, bucket: BucketId, objects: u64) {
     let per = STRIPE_EXTENTS_MAX as u64;
     for first in (0..objects).step_by(STRIPE_EXTENTS_MAX) {
@@ -109,11 +108,11 @@ async fn flush(client: &Client, bucket: BucketId, numbers: std::ops::Range<u64>,
     let ticket = client.begin_write();
     let (session, stripe) = (ticket.id().session, StripeId(ticket.id()));
     let geometry = Geometry::standard_for(6);
-    let shape = StripeShape::holding(4096 * (numbers.end - numbers.start), geometry, 4096).expect("it is short");
+    let shape = StripeShape::holding(4096 * (numbers.end - numbers.start), geometry, 4096).expect("a valid stripe size");
     let positions = (0..6).map(|n| PlacedChunk { drive: DriveId(n), write: ticket.another() }).collect();
     let mut operations = vec![Operation::MakeStripe { id: stripe, shape, positions }];
     for (ordinal, number) in (0..).zip(numbers) {
-        // An odd factor and a power of two that is not smaller: each number once, and far from its neighbours.
+        // Multiplying by an odd number modulo a power of two is a permutation that scatters adjacent numbers.
         let spread = number.wrapping_mul(0x9E37_79B1) & (of.next_power_of_two() - 1);
         let key = format!("{:03}/{spread:012}.jpg", spread % PREFIXES);
         let place = NewPlace::Stripe { stripe, offset: u64::from(ordinal) * 4096 };
@@ -121,11 +120,11 @@ async fn flush(client: &Client, bucket: BucketId, numbers: std::ops::Range<u64>,
         operations.push(node::put(bucket, &key, extent, session));
     }
     operations.push(Operation::SettleStripe { id: stripe });
-    let outcomes = client.propose(operations).await.expect("an answer");
+    let outcomes = client.propose(operations).await.expect("a response");
     assert!(!outcomes.iter().any(|outcome| matches!(outcome, Outcome::Refused(_))), "{outcomes:?}");
 }
 
-/// Rows of each table, and what they take as keys and values.
+/// Prints the number and size of the rows of each table.
 fn sizes(view: &View, objects: u64) {
     let mut tables = std::collections::BTreeMap::<u8, (u64, u64)>::new();
     view.scan(&[], None, &mut |key, value| {
@@ -133,7 +132,7 @@ fn sizes(view: &View, objects: u64) {
         *table = (table.0 + 1, table.1 + (key.len() + value.len()) as u64);
         ControlFlow::Continue(())
     })
-    .expect("rows are read");
+    .expect("read rows");
     let all: u64 = tables.values().map(|(_, bytes)| bytes).sum();
     println!("bytes of rows for each object: {:.0}", all as f64 / objects as f64);
     for (table, (rows, bytes)) in tables.into_iter().filter(|(_, (rows, _))| *rows > 1000) {
@@ -141,7 +140,7 @@ fn sizes(view: &View, objects: u64) {
     }
 }
 
-/// Rows that count how many of them are looked at.
+/// Counts the rows that are read.
 struct Counted<'a>(&'a View, Cell<u64>);
 
 impl RowSource for Counted<'_> {
@@ -164,12 +163,12 @@ impl RowSource for Counted<'_> {
 }
 
 fn pages(view: &View, few: BucketId, many: BucketId) {
-    // In turns, from places all over the bucket, so that both meet the same noise.
+    // Alternate between the buckets so that both see the same noise.
     let page = |bucket, start: &str| {
         let start_after = Some(ListStart::Key(start.to_owned()));
         let request = ListRequest { bucket, prefix: "", delimiter: None, start_after, limit: 1000 };
         let began = Instant::now();
-        let page = list(view, &request).expect("rows are read");
+        let page = list(view, &request).expect("read rows");
         assert!(page.entries.len() > 900, "{}", page.entries.len());
         began.elapsed()
     };
@@ -184,9 +183,9 @@ fn pages(view: &View, few: BucketId, many: BucketId) {
     let counted = Counted(view, Cell::new(0));
     let request = ListRequest { bucket: many, prefix: "", delimiter: Some("/"), start_after: None, limit: 1000 };
     let began = Instant::now();
-    let shown = list(view, &request).expect("rows are read").entries.len();
+    let shown = list(view, &request).expect("read rows").entries.len();
     let took = began.elapsed();
-    list(&counted, &request).expect("rows are read");
+    list(&counted, &request).expect("read rows");
     println!("by delimiter: {shown} prefixes from {} rows in {took:?}", counted.1.get());
 }
 
@@ -194,7 +193,7 @@ fn audit(view: &View) {
     let (mut audit, mut longest, began) = (Audit::default(), Duration::ZERO, Instant::now());
     loop {
         let step = Instant::now();
-        let over = audit.step(view, 4096).expect("rows are read");
+        let over = audit.step(view, 4096).expect("read rows");
         longest = longest.max(step.elapsed());
         if over {
             break;
@@ -205,10 +204,10 @@ fn audit(view: &View) {
     println!("an audit: {} rows in {:?}, the longest step {longest:?}", balance.rows, began.elapsed());
 }
 
-/// Overwrites one object in a hundred, spread over all keys, and waits for the run that holds them.
+/// Overwrites 1% of the objects, spread over all keys, and waits until they are flushed.
 async fn change_some(dir: &Path, bucket: BucketId, objects: u64) {
     let changed = objects / 100;
-    // So few rows do not fill an overlay: with this bound they make a run of their own.
+    // A small memtable limit forces these few rows to be flushed.
     let (node, _) = node::start(dir, changed * 100, node::COPIES).await;
     let client = node.client(SessionKind::Gateway).await.expect("a session");
     let (before, began) = (node.status(), Instant::now());
@@ -220,7 +219,7 @@ async fn change_some(dir: &Path, bucket: BucketId, objects: u64) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let after = node.status();
-    println!("1 % overwritten in {written:.1?}, in a run {:.1?} after the first", began.elapsed());
+    println!("1 % overwritten in {written:.1?}, flushed after {:.1?}", began.elapsed());
     println!(
         "1 % overwritten: runs {} of {} MiB before, {} of {} MiB after, {} entries behind the newest",
         before.rows.runs,
@@ -230,7 +229,7 @@ async fn change_some(dir: &Path, bucket: BucketId, objects: u64) {
         again(&node)
     );
     client.close().await;
-    node.close().await.expect("it closes");
+    node.close().await.expect("close the node");
 }
 
 fn middle(times: &mut [Duration]) -> Duration {

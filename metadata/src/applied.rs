@@ -1,5 +1,5 @@
-//! What is applied: the rows, and beside them what a start must know to go on behind them. Both change together, under
-//! one lock, so that a cut finds them at the same index.
+//! The applied state: the metadata that a restart needs in addition to the rows, and the counters that trigger a flush.
+//! The rows and this state change under one lock, so a flush sees both at the same index.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,26 +20,25 @@ use crate::raft::{AppliedState, KeptMembership, Position};
 use crate::refusals::{Refusals, Refused};
 use crate::space::{APPEND_OVERHEAD_BYTES, SpaceState};
 
-/// How long garbage waits to be in a run while drives are short of room: somebody deletes in order to write.
+/// Maximum time that garbage rows wait for a flush while drives are low on space, when users delete in order to write.
 const GARBAGE_AGE_SHORT: Duration = Duration::from_secs(10);
 
-/// While a drive is low on space, a run is cut when the log has grown by this much on disk, so that it can be purged.
+/// While a drive is low on space, flush whenever the log has grown by this much on disk, so that it can be purged.
 const LOW_SPACE_LOG_BYTES: u64 = 4 << 20;
 
-/// What is applied at the moment. One task changes it; everyone may look.
+/// The node's applied state. It has one writer task and any number of readers.
 #[derive(Debug)]
 pub(crate) struct Applied {
     inner: Mutex<Inner>,
     index: Sender<LogIndex>,
     familiar: Arc<Familiar>,
     policy: CutPolicy,
-    /// The version of the state machine's function that entries are of.
+    /// The state machine version in effect.
     function: AtomicU8,
-    /// Whether drives are short of room.
     short_of_room: AtomicBool,
-    /// What the space monitor found last.
+    /// The latest result of the space monitor.
     pub(crate) space: SpaceState,
-    /// Told when a cut has become due, or when its time has become known.
+    /// Notified when a flush becomes due or its deadline changes.
     cut_wanted: Notify,
 }
 
@@ -49,31 +48,30 @@ struct Inner {
     pressure: Pressure,
     refusals: Refusals,
     landmarks: Landmarks,
-    /// How often other rows have taken the place of these.
+    /// Number of snapshots installed since startup.
     replaced: u64,
     /// Whether one of this node's drives is low on space.
     low_space: bool,
 }
 
-/// What speaks for cutting a run.
+/// What has accumulated since the last flush.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Pressure {
-    /// Bytes of rows that were written since the last run: the overlay keeps every version.
     pub(crate) overlay_bytes: u64,
-    /// Bytes of entries since the last run: a start applies them again.
+    /// Bytes of log entries that a restart would replay.
     pub(crate) log_bytes: u64,
-    /// Since when there has been garbage that no run contains: it cannot be collected before one does.
+    /// When the oldest unflushed garbage row was written. Garbage cannot be collected until its row is in a run.
     pub(crate) garbage_since: Option<Instant>,
-    /// Entries since the last run. Each may have been an append of its own.
+    /// Number of entries. Each may have been a separate append.
     entries: u64,
-    /// Whether a cut is due now because space is low.
+    /// Whether a flush is due now because space is low.
     urgent: bool,
 }
 
-/// A row that changed; none for one that went.
+/// A changed row: its key and new value, or `None` for a deletion.
 pub(crate) type Effect = (Bytes, Option<Bytes>);
 
-/// What all effects come to behind an entry: blake3 over the hash before, the index and the entry's own.
+/// One link of the state hash chain: BLAKE3 over the previous hash, the entry's index and its effects.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Chained {
     before: [u8; 32],
@@ -81,15 +79,15 @@ pub(crate) struct Chained {
 }
 
 impl Chained {
-    /// With an entry's effects behind those before it.
+    /// Extends the chain with an entry's effects.
     pub(crate) fn behind(before: [u8; 32], index: LogIndex, effects: &[Effect]) -> Self {
         let row_bytes = |(key, value): &Effect| 9 + key.len() + value.as_ref().map_or(0, Bytes::len);
-        // In one piece: blake3 takes several times as long for what comes a few bytes at a time.
+        // Hash one contiguous buffer: BLAKE3 is several times slower on many small updates.
         let mut bytes = Vec::with_capacity(40 + effects.iter().map(row_bytes).sum::<usize>());
         bytes.extend_from_slice(&before);
         bytes.extend_from_slice(&index.0.to_be_bytes());
         for (key, value) in effects {
-            let length = |bytes: &[u8]| u32::try_from(bytes.len()).expect("rows are bounded").to_be_bytes();
+            let length = |bytes: &[u8]| u32::try_from(bytes.len()).expect("row sizes are bounded").to_be_bytes();
             bytes.extend_from_slice(&length(key));
             bytes.extend_from_slice(key);
             match value {
@@ -105,26 +103,20 @@ impl Chained {
     }
 }
 
-/// What applying one entry did.
+/// The result of applying one entry.
 pub(crate) struct Step<'a> {
-    /// The entry.
     pub(crate) position: Position,
-    /// How long it is.
     pub(crate) entry_bytes: usize,
-    /// The rows that it changed.
     pub(crate) effects: &'a [Effect],
-    /// The times of its batch.
     pub(crate) times: Option<Times>,
-    /// The membership that it brought.
     pub(crate) membership: Option<KeptMembership>,
-    /// What came of its operations.
     pub(crate) outcomes: &'a [Vec<Outcome>],
-    /// What all effects come to with its own, where somebody has worked that out.
+    /// The state hash after this entry, if it has already been computed.
     pub(crate) chained: Option<Chained>,
 }
 
 impl Applied {
-    /// What the newest mark says is in the runs.
+    /// Starts from the state in the latest checkpoint.
     pub(crate) fn new(state: AppliedState, policy: CutPolicy, function: u8) -> Self {
         let index = state.last.map_or(LogIndex(0), |last| LogIndex(last.index));
         let (pressure, refusals) = (Pressure::default(), Refusals::behind(index));
@@ -148,69 +140,64 @@ impl Applied {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is applied, as a copy.
     pub(crate) fn state(&self) -> AppliedState {
         self.inner().state.clone()
     }
 
-    /// The times of the last batch.
+    /// The timestamps of the last applied batch.
     pub(crate) fn times(&self) -> Times {
         let inner = self.inner();
         Times { date: inner.state.time, sure: inner.state.sure_time() }
     }
 
-    /// What all effects came to.
     pub(crate) fn effects_hash(&self) -> [u8; 32] {
         self.inner().state.effects_hash
     }
 
-    /// The version of the state machine's function that entries are of.
     pub(crate) fn function(&self) -> u8 {
         self.function.load(Ordering::Acquire)
     }
 
-    /// The rows say that entries are of another version from here on.
+    /// Records a state machine upgrade.
     pub(crate) fn raised(&self, function: u8) {
         self.function.store(function, Ordering::Release);
     }
 
-    /// Where the rows are.
     pub(crate) fn index(&self) -> LogIndex {
         *self.index.borrow()
     }
 
-    /// What is remembered of rows that seldom change.
     pub(crate) fn familiar(&self) -> &Arc<Familiar> {
         &self.familiar
     }
 
-    /// What of an entry was refused; none where that is not known.
+    /// The rejected operations of an entry, or `None` if they are no longer known.
     pub(crate) fn refused(&self, index: LogIndex) -> Option<Refused> {
         self.inner().refusals.of(index)
     }
 
-    /// What all effects came to at the newest entry at which members are compared.
+    /// The latest state hash sample.
     pub(crate) fn landmark(&self) -> Option<Landmark> {
         self.inner().landmarks.newest()
     }
 
-    /// Whether it is the same here; none where that entry is not applied yet, or forgotten.
+    /// Compares another member's sample with ours. Returns `None` if that entry is not applied yet or its sample was
+    /// evicted.
     pub(crate) fn agrees(&self, other: &Landmark) -> Option<bool> {
         self.inner().landmarks.agree(other)
     }
 
-    /// From here on the rows are not what the log amounts to, as far as anybody can tell.
+    /// Corrupts the state hash to simulate a diverged member.
     #[cfg(test)]
     pub(crate) fn go_astray(&self) {
         self.inner().state.effects_hash[0] ^= 1;
     }
 
-    /// Follows where the rows are.
     pub(crate) fn watch(&self) -> Receiver<LogIndex> {
         self.index.subscribe()
     }
 
-    /// Runs `change`, which changes the rows, and takes over what it did; nobody cuts between the two.
+    /// Runs `change`, which modifies the rows, and records its result. No flush can start in between.
     pub(crate) fn advance<'a, E>(&self, change: impl FnOnce() -> Result<Step<'a>, E>) -> Result<(), E> {
         let mut inner = self.inner();
         let step = change()?;
@@ -234,14 +221,14 @@ impl Applied {
         Ok(())
     }
 
-    /// Runs `install`, which takes other rows in place of these, and takes over what is known at their index. What was begun
-    /// before, a cut for instance, is of the rows before.
+    /// Runs `install`, which replaces the rows with a snapshot, and adopts the snapshot's state. Work that started
+    /// earlier, such as a flush, still refers to the old rows.
     pub(crate) fn replace<E>(&self, state: AppliedState, install: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
         let mut inner = self.inner();
         let index = LogIndex(state.last.map_or(0, |last| last.index));
         self.familiar.forget(index);
         install()?;
-        assert!(inner.state.last < state.last, "rows are not taken back");
+        assert!(inner.state.last < state.last, "a snapshot must be newer than the applied state");
         inner.state = state;
         inner.pressure = Pressure::default();
         inner.refusals = Refusals::behind(index);
@@ -252,12 +239,11 @@ impl Applied {
         Ok(())
     }
 
-    /// How often other rows have taken the place of these.
     pub(crate) fn replaced(&self) -> u64 {
         self.inner().replaced
     }
 
-    /// Runs `begin` while nothing is applied, and gives it what is applied. What comes later speaks for the next cut.
+    /// Runs `begin` with applying paused, then resets the flush triggers.
     pub(crate) fn cut<T>(&self, begin: impl FnOnce(&AppliedState) -> T) -> T {
         let mut inner = self.inner();
         let begun = begin(&inner.state);
@@ -265,19 +251,19 @@ impl Applied {
         begun
     }
 
-    /// What speaks for a cut now.
     pub(crate) fn pressure(&self) -> Pressure {
         self.inner().pressure
     }
 
-    /// Whether drives are short of room, so that garbage is to be collected as soon as can be.
+    /// Sets whether data drives are low on space, which makes garbage collection urgent.
     pub(crate) fn be_short_of_room(&self, short: bool) {
         if self.short_of_room.swap(short, Ordering::Relaxed) != short {
             self.cut_wanted.notify_one();
         }
     }
 
-    /// Sets whether one of this node's drives is low on space. When that begins, a cut is due, which purges the log's history.
+    /// Sets whether one of this node's drives is low on space. Entering that state triggers a flush, which purges the
+    /// log's history.
     pub(crate) fn set_low_space(&self, low: bool) {
         let mut inner = self.inner();
         if !std::mem::replace(&mut inner.low_space, low) && low {
@@ -299,7 +285,7 @@ impl Applied {
         if self.is_short_of_room() { usual.min(GARBAGE_AGE_SHORT) } else { usual }
     }
 
-    /// Waits until a cut is due.
+    /// Waits until a flush is due.
     pub(crate) async fn cut_due(&self) {
         loop {
             let wanted = self.cut_wanted.notified();
@@ -324,7 +310,7 @@ impl Applied {
 impl AppliedState {
     fn take(&mut self, step: &Step<'_>) {
         let before = self.last.map_or(0, |last| last.index + 1);
-        assert!(step.position.index >= before, "entries are applied in order: {:?} behind {before}", step.position);
+        assert!(step.position.index >= before, "entries must be applied in order: got {:?}, expected at least {before}", step.position);
         self.last = Some(step.position);
         let times = step.times.unwrap_or_default();
         let sure = self.sure_time().max(times.sure);
@@ -346,7 +332,8 @@ impl Pressure {
         self.urgent
     }
 
-    /// While space is low the log must stay short, and a removed row counts as garbage, because a merge frees its space.
+    /// While space is low the log must stay short, and a deleted row counts as garbage because compaction frees its
+    /// space.
     fn take_while_low(&mut self, step: &Step<'_>) {
         self.urgent |= self.log_bytes + self.entries * APPEND_OVERHEAD_BYTES >= LOW_SPACE_LOG_BYTES;
         if self.garbage_since.is_none() && step.effects.iter().any(|(_, value)| value.is_none()) {

@@ -1,10 +1,10 @@
-//! Applies committed entries to the rows, in order, one at a time: judge, change, publish.
+//! Applies committed entries to the rows, one at a time and in log order.
 //!
 //! ```text
-//! entry -> judged, now or beforehand, by the rows at the index before -> effects -> rows -> index published
+//! entry -> evaluate against the previous index (now, or speculatively) -> effects -> rows -> publish the index
 //! ```
-//! An error leaves the rows where they were and stops the node. Applying the next entry without this one would give rows
-//! that no other voter has.
+//! An error leaves the rows unchanged and stops the node: skipping an entry would make this member diverge from the
+//! others.
 
 use std::sync::Arc;
 
@@ -20,25 +20,21 @@ use crate::judge::{Judge, Judged};
 use crate::raft::{ENTRY_HEAD_BYTES, KeptMembership, Position};
 use crate::view::RowsAt;
 
-/// What an entry carries.
 #[derive(Debug)]
 pub(crate) enum Content<'a> {
-    /// Nothing.
     Blank,
     /// An encoded batch.
     Batch(&'a [u8]),
-    /// Who votes from here on.
     Membership(KeptMembership),
 }
 
-/// The version of the state machine's function that entries are of, as the rows say; before the cluster is formed it is the
-/// latest that this node knows.
+/// Reads the state machine version in effect from the rows. Before the cluster is bootstrapped, it is the newest that
+/// this node supports.
 pub(crate) fn entries_of(rows: &dyn RowSource, config: &NodeConfig) -> Result<u8, RowError> {
     let row = ClusterRow::get(rows, &())?;
     Ok(row.map_or(config.function, |row| row.function.max(FUNCTION_NEVER_RAISED)))
 }
 
-/// Applies entries.
 #[derive(Debug)]
 pub(crate) struct Applier {
     judge: Judge,
@@ -46,23 +42,21 @@ pub(crate) struct Applier {
 }
 
 impl Applier {
-    /// Over rows that stand where `applied` says.
+    /// `rows` must be at the index recorded in `applied`.
     pub(crate) fn new(rows: cairn_lsm::Rows, applied: Arc<Applied>, config: Arc<NodeConfig>) -> Self {
         let judge = Judge { rows, applied, config };
         Self { foresight: Arc::new(Foresight::new(judge.clone())), judge }
     }
 
-    /// What is applied.
     pub(crate) fn applied(&self) -> &Applied {
         &self.judge.applied
     }
 
-    /// What judges entries before it is their turn.
     pub(crate) fn foresight(&self) -> &Arc<Foresight> {
         &self.foresight
     }
 
-    /// Applies the next entry. Its effects are visible, all of them, when this returns.
+    /// Applies the next entry. All of its effects are visible when this returns.
     pub(crate) fn apply(&mut self, position: Position, content: Content<'_>) -> Result<Vec<Vec<Outcome>>, NodeFailure> {
         let Judge { rows, applied, config } = &self.judge;
         let index = LogIndex(position.index);
@@ -81,7 +75,7 @@ impl Applier {
         }
         let Judged { effects, outcomes, times, chained } = judged;
         applied.advance(|| {
-            // The first entry of a log is its first membership, at index 0: that is where rows begin, without any.
+            // Index 0 holds the initial membership, and an empty store is already at that index.
             if index > LogIndex(0) {
                 applied.familiar().pass(index, &effects);
                 rows.apply(index, &effects).map_err(|error| rows_failed(index, &error))?;
@@ -96,13 +90,12 @@ impl Applier {
     }
 }
 
-/// The node takes part in no entry of that version.
+/// The failure for an entry that needs a newer state machine than this node supports.
 pub(crate) fn too_new(index: LogIndex, found: u8, known: u8) -> NodeFailure {
-    let reason = format!("it is for version {found} of the state machine, this node takes part up to {known}");
+    let reason = format!("it requires state machine version {found}, but this node supports only up to {known}; upgrade this node");
     NodeFailure::Entry { index: index.0, reason }
 }
 
-/// Rows could not be read or written.
 pub(crate) fn rows_failed(index: LogIndex, error: &dyn std::error::Error) -> NodeFailure {
     NodeFailure::Rows { index: index.0, reason: error.to_string() }
 }

@@ -1,12 +1,12 @@
-//! On whose behalf a proposal comes. It decides nothing; it stands in the log for whoever reads that later.
+//! Records the principal (access key) behind each proposal in the log, for auditing. It has no effect on authorization.
 //!
 //! ```text
-//! request -> [of_request: nobody yet] -> signature verified: sign -> ... -> propose: authors_of
-//!                                                                  \-> spawned task: carried
-//! several requests in one proposal: of_each
+//! request -> request_scope -> signature verified: set -> ... -> propose: authors_of
+//!                                                          \-> spawned task: propagate
+//! several requests in one proposal: batch_scope
 //! ```
-//! It travels beside the code that works for a request, not through it: every road from a request to the log would have to
-//! carry a name that none of them looks at. So a road that forgets it loses a name in the log, and nothing else.
+//! The principal is a task-local value, so the code between a request and the log need not pass it along. A path that
+//! fails to propagate it loses only the audit information.
 
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
@@ -19,27 +19,27 @@ tokio::task_local! {
     static AUTHORSHIP: Authorship;
 }
 
-/// Who is behind what a task proposes.
+/// The principals of the current task's proposals.
 #[derive(Debug, Clone)]
 enum Authorship {
-    /// One request, whose author is known once its signature is.
+    /// One request. The principal is set once its signature is verified.
     Request(Arc<OnceLock<Arc<str>>>),
-    /// One request for each operation that somebody outside can have asked for, in order.
+    /// One principal for each client-initiated operation, in order.
     Each(Arc<[Option<Arc<str>>]>),
 }
 
-/// Runs what a request causes; [`sign`] says whose it is. An `async fn` would have room for the request's future twice.
+/// Runs a request in its own scope; call [`set`] to name its principal. Not an `async fn`, which would store the future
+/// twice.
 pub fn of_request<F: Future>(request: F) -> impl Future<Output = F::Output> {
     AUTHORSHIP.scope(Authorship::Request(Arc::default()), request)
 }
 
-/// Says whose request this is: an access key's, or nobody's where the name is empty. The first word counts. Outside of a
-/// request, and for a name that no key has, nothing is noted.
+/// Sets the current request's access key; the empty string means anonymous. Only the first call counts. Does nothing
+/// outside a request or if the key is too long to be valid.
 pub fn sign(key: &str) {
     if key.len() > AUTHOR_BYTES_MAX {
         return;
     }
-    // Outside of a request there is nothing to note it in.
     let noted = AUTHORSHIP.try_with(|authorship| {
         if let Authorship::Request(cell) = authorship {
             cell.get_or_init(|| key.into());
@@ -48,7 +48,7 @@ pub fn sign(key: &str) {
     noted.unwrap_or_default();
 }
 
-/// Whose request this is, as far as it is known.
+/// The current request's principal, if known.
 pub fn author() -> Option<Arc<str>> {
     let known = AUTHORSHIP.try_with(|authorship| match authorship {
         Authorship::Request(cell) => cell.get().cloned(),
@@ -57,7 +57,7 @@ pub fn author() -> Option<Arc<str>> {
     known.ok().flatten()
 }
 
-/// The same authors for a task of its own: to be wrapped around what is spawned.
+/// Wraps a future that is about to be spawned so that it inherits the current principals.
 pub fn carried<F: Future>(work: F) -> impl Future<Output = F::Output> {
     let authorship = AUTHORSHIP.try_with(Clone::clone).ok();
     async move {
@@ -68,13 +68,13 @@ pub fn carried<F: Future>(work: F) -> impl Future<Output = F::Output> {
     }
 }
 
-/// Runs what proposes the operations of several requests at once. The authors are those of the operations in their order,
-/// without the ones that make and settle stripes, for which nobody has asked.
+/// Runs a future that proposes the operations of several requests together. `authors` has one element per operation, in
+/// order, excluding the internal operations on stripes.
 pub fn of_each<F: Future>(authors: Vec<Option<Arc<str>>>, work: F) -> impl Future<Output = F::Output> {
     AUTHORSHIP.scope(Authorship::Each(authors.into()), work)
 }
 
-/// The authors of a proposal that this task hands in, as the log has them.
+/// The authors to record for a proposal from the current task.
 pub(crate) fn authors_of(operations: &[Operation]) -> Option<Vec<Author>> {
     let found = AUTHORSHIP.try_with(|authorship| match authorship {
         Authorship::Request(cell) => {
@@ -126,9 +126,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_has_an_author_once_it_is_signed_and_so_has_what_it_spawns() {
+    async fn principal_is_set_once_and_propagates_to_spawned_tasks() {
         assert_eq!(authors_of(&[remove("x")]), None, "a daemon's own");
-        sign("nobody hears this");
+        sign("outside any request");
         let found = of_request(async {
             let before = authors_of(&[remove("x")]);
             sign("key");
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn of_several_requests_each_operation_has_its_own() {
+    async fn batch_scope_assigns_principals_per_operation() {
         let of = |authors: &[Option<&str>], operations: Vec<Operation>| {
             let authors = authors.iter().map(|key| key.map(Arc::from)).collect();
             of_each(authors, async move { authors_of(&operations) })
@@ -155,7 +155,7 @@ mod tests {
         let found = of(&[None, Some(""), None], three()).await;
         assert_eq!(found, Some(vec![from(1, None), from(2, Some("")), from(3, None)]));
         assert_eq!(of(&[None, None, None], three()).await, None);
-        // Nobody has asked for what is said of a stripe's profile, either.
+        // Setting a stripe's profile is an internal operation too.
         let stripe = StripeId(WriteId { session: SessionId(1), counter: 1 });
         let profile = Operation::Profile(ProfileChange::OfStripe { stripe, profile: ProfileId(1) });
         let found = of(&[Some("a"), Some("b")], vec![profile, remove("1"), remove("2"), settle()]).await;

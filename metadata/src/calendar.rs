@@ -1,31 +1,34 @@
-//! The times that a leader writes into the log. Pure: clock and stopwatch are handed in.
+//! Assigns the timestamps that a leader writes into the log. Pure: the caller supplies the wall and monotonic clock
+//! readings.
 //!
 //! ```text
-//! the leader's clock ----> date: for people ------------------------------> Last-Modified, the log
-//!        | and at most what was believed before + the stopwatch + a bound
-//!        +---------------> sure time: never ahead of what a majority's clocks say --> the end of locks, of history
+//! leader's wall clock ---> date ------------------------------------------> Last-Modified, audit log
+//!        | capped at: last trusted time + monotonic time since + slack
+//!        +---------------> confirmed time: never ahead of a quorum -------> object lock expiry, log retention
 //! ```
-//! What was believed is what stood in the log when this leader began, and from then on what a majority of the voters' clocks
-//! agree on. So a clock that is set ahead is not taken over, and ends no lock: not even for a moment, because what a lock has let
-//! go does not come back. Where several vote, the date is held back with it; a clock that is years ahead would else stand still
-//! in the log for years, because neither time ever goes back.
+//! A new leader trusts the time in the log, and after that the time confirmed by a majority of the voters' clocks. A
+//! clock that jumps ahead therefore cannot expire an object lock, even briefly; a deletion that this allowed could not
+//! be undone. With several voters the date is capped too. Neither timestamp ever decreases, so a clock that is years
+//! ahead would otherwise freeze the log's time for years.
 //!
-//! A voter that is alone has nobody to ask, and a machine that slept looks to it like a clock that was set. It dates by its
-//! clock, because people look at that; but locks end later by as long as it was away, until an operator says that the clock is right.
+//! A sole voter has no other clock to check, and cannot tell downtime from a clock jump. It takes the date from its own
+//! clock, because users see it, but locks expire later by the length of the downtime until an operator confirms the
+//! clock.
 
 use std::time::Duration;
 
 use cairn_core::{Elapsed, WallTime};
 
-/// How far a clock may run ahead of the stopwatch: clocks are corrected, and what a majority said is some moments old.
+/// How far the wall clock may run ahead of the monotonic clock. Allows for clock corrections and the age of the
+/// quorum's readings.
 const SLACK: Duration = Duration::from_secs(5);
 
-/// The times of a batch.
+/// The timestamps of a batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Times {
-    /// For people.
+    /// The time shown to users.
     pub(crate) date: WallTime,
-    /// What the time is at least. Never later than the date.
+    /// A lower bound on the true time. Never later than `date`.
     pub(crate) sure: WallTime,
 }
 
@@ -36,22 +39,22 @@ impl Times {
     }
 }
 
-/// What a leader believes about the time.
+/// A leader's estimate of the current time.
 #[derive(Debug, Default)]
 pub(crate) struct Calendar {
-    /// What it wrote last.
+    /// The timestamps last assigned.
     last: Times,
-    /// What the time was at some moment of the stopwatch.
+    /// A trusted wall-clock time and the monotonic reading at which it was valid.
     believed: Option<(WallTime, Elapsed)>,
 }
 
 impl Calendar {
-    /// The times of the next batch: `wall` as far as it is believed, and nothing that was written before is taken back, by
-    /// this leader or in the applied log. The clock of who writes the very first batch is believed. `alone` says that no other
-    /// voter has a clock that could be asked.
+    /// Returns the timestamps for the next batch: `wall`, capped by the trusted time, and never earlier than any
+    /// already assigned or applied. The clock that writes the very first batch is trusted. `sole_voter` means that
+    /// there is no other clock to check.
     pub(crate) fn assign(&mut self, (wall, elapsed): (WallTime, Elapsed), applied: Times, alone: bool) -> Times {
         if applied != Times::default() {
-            // The slack stands in it already: with another one for each entry, time would run away.
+            // The logged time already includes the slack. Adding it again for each entry would let the time run away.
             self.agree(earlier(applied.sure, SLACK), elapsed);
         }
         let believed = self.believed.get_or_insert((wall, elapsed));
@@ -61,14 +64,13 @@ impl Calendar {
         self.last
     }
 
-    /// Those whose word counts say that it is this time at least.
+    /// Records a trusted lower bound on the current time.
     pub(crate) fn agree(&mut self, time: WallTime, elapsed: Elapsed) {
         if self.now(elapsed).is_none_or(|now| now < time) {
             self.believed = Some((time, elapsed));
         }
     }
 
-    /// What is believed of the time.
     fn now(&self, elapsed: Elapsed) -> Option<WallTime> {
         self.believed.map(|(time, at)| later(time, elapsed.since(at)))
     }
@@ -82,7 +84,7 @@ fn later(time: WallTime, by: Duration) -> WallTime {
     WallTime(time.0.saturating_add(u64::try_from(by.as_millis()).unwrap_or(u64::MAX)))
 }
 
-/// What a majority of so many voters' clocks say that the time is at least.
+/// The latest time that a majority of `voters` clocks have reached.
 pub(crate) fn agreed(mut clocks: Vec<WallTime>, voters: usize) -> Option<WallTime> {
     clocks.sort_unstable();
     clocks.into_iter().rev().nth(voters / 2)
@@ -107,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn time_never_goes_back() {
+    fn time_never_decreases() {
         for alone in [false, true] {
             let mut calendar = Calendar::default();
             assert_eq!(calendar.assign((wall(50), at(0)), Times::default(), alone), both(50));
@@ -118,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_set_ahead_is_not_taken_over() {
+    fn clock_jump_ahead_is_not_trusted() {
         let mut calendar = Calendar::default();
         assert_eq!(calendar.assign((wall(0), at(100)), Times::default(), false), both(0));
         for second in 1..1000 {
@@ -130,38 +132,38 @@ mod tests {
         assert_eq!(
             calendar.assign((wall(1001), at(1100)), Times::default(), false),
             both(1004),
-            "it waits for the right time"
+            "the time holds until the clock catches up"
         );
         assert_eq!(calendar.assign((wall(1010), at(1110)), Times::default(), false), both(1010));
     }
 
     #[test]
-    fn a_new_leader_goes_on_from_the_log_and_from_what_a_majority_says() {
+    fn new_leader_continues_from_log_and_quorum_time() {
         let mut calendar = Calendar::default();
         assert_eq!(calendar.assign((wall(YEARS), at(7)), both(0), false), both(0));
         calendar.agree(wall(3600), at(8));
-        assert_eq!(calendar.assign((wall(YEARS), at(9)), both(0), false), both(3606), "everybody was off for an hour");
+        assert_eq!(calendar.assign((wall(YEARS), at(9)), both(0), false), both(3606), "the whole cluster was down for an hour");
         calendar.agree(wall(10), at(9));
-        assert_eq!(calendar.assign((wall(YEARS), at(10)), both(3606), false), both(3607), "and nobody takes it back");
+        assert_eq!(calendar.assign((wall(YEARS), at(10)), both(3606), false), both(3607), "an earlier quorum time does not move it back");
     }
 
     #[test]
-    fn who_is_alone_dates_by_its_clock_and_ends_no_lock_by_it() {
+    fn sole_voter_advances_date_but_not_confirmed_time() {
         let mut calendar = Calendar::default();
         let times = calendar.assign((wall(3600), at(0)), both(0), true);
         assert_eq!(times, Times { date: wall(3600), sure: wall(0) });
         let times = calendar.assign((wall(3700), at(100)), times, true);
         assert_eq!(times, Times { date: wall(3700), sure: wall(100) });
-        // The operator says that it is right.
+        // The operator confirms the clock.
         calendar.agree(wall(3700), at(100));
         assert_eq!(calendar.assign((wall(3701), at(101)), times, true), both(3701));
     }
 
     #[test]
-    fn a_majority_is_needed_and_the_earliest_of_it_counts() {
+    fn quorum_time_is_earliest_of_a_majority() {
         let clocks = |seconds: &[u64]| seconds.iter().map(|&s| wall(s)).collect::<Vec<_>>();
         assert_eq!(agreed(clocks(&[YEARS, 10, 12]), 3), Some(wall(12)));
-        assert_eq!(agreed(clocks(&[YEARS, 10]), 3), Some(wall(10)), "one has not answered");
+        assert_eq!(agreed(clocks(&[YEARS, 10]), 3), Some(wall(10)), "one voter did not respond");
         assert_eq!(agreed(clocks(&[YEARS]), 3), None);
         assert_eq!(agreed(clocks(&[YEARS, YEARS, 1, 2, 3]), 5), Some(wall(3)));
         assert_eq!(agreed(clocks(&[YEARS, 1]), 2), Some(wall(1)));

@@ -1,5 +1,5 @@
-//! How everything outside this crate speaks to metadata: a session of its own, proposals, linearizable views. Where a key
-//! lives is hidden, so that one group of voters can become many.
+//! The interface through which other crates use metadata: a session, proposals and linearizable views. It hides where a
+//! key is stored, so that one Raft group can later become several.
 
 mod reads;
 mod renewal;
@@ -20,7 +20,7 @@ use crate::session::{Session, WriteTicket};
 use crate::view::{RowsAt, View};
 use reads::Reads;
 
-/// A session with metadata, renewed in the background for as long as a clone of it lives. Cheap to clone.
+/// A metadata session, renewed in the background while any clone exists. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -30,7 +30,7 @@ pub struct Client {
 struct Inner {
     node: Arc<Node>,
     current: Mutex<Arc<Session>>,
-    /// One registration at a time.
+    /// Serializes session registration.
     registering: tokio::sync::Mutex<()>,
     reads: Reads,
     /// Cancelled when the client is closed or its last clone is dropped.
@@ -46,7 +46,7 @@ impl Drop for Inner {
 
 impl Client {
     pub(crate) async fn begin(node: Arc<Node>, kind: SessionKind) -> Result<Self, ProposeError> {
-        // Where nothing can be written a session is known here alone: it commits nothing, and nothing is collected that it reads.
+        // In read-only mode the session is not registered: it commits nothing, and no garbage collection runs.
         let unwritten = node.covered.is_some();
         let session = match unwritten {
             true => Session::new(SessionId(node.entropy.next_u64()), kind, node.applied.index()),
@@ -69,19 +69,19 @@ impl Client {
         let renewal = renewal::renew(Arc::downgrade(&client.inner), node.clone(), client.inner.ending.clone());
         node.tasks.spawn(async move {
             renewal.await;
-            // Dropping it says as much as sending, so it does not matter whether somebody waits.
+            // The receiver may be gone.
             done.send(()).unwrap_or_default();
         });
         Ok(client)
     }
 
-    /// Proposes operations in one request: they are in one entry of the log, applied in order at one index, and each has
-    /// an outcome of its own. Batched with the proposals of others.
+    /// Proposes operations as one request. They are applied in order at a single log index, and each has its own
+    /// outcome. Concurrent proposals share a log entry.
     pub fn propose(&self, operations: Vec<Operation>) -> BoxFuture<'_, Result<Vec<Outcome>, ProposeError>> {
         Box::pin(async move { self.inner.propose(&operations).await })
     }
 
-    /// The same for whoever keeps them, because he may have to propose them again.
+    /// Like [`Self::propose`], but borrows the operations so that the caller can retry them.
     pub fn propose_kept<'a>(
         &'a self,
         operations: &'a [Operation],
@@ -89,56 +89,55 @@ impl Client {
         Box::pin(self.inner.propose(operations))
     }
 
-    /// The rows as they are now: every write that was acknowledged before this was called is in them. Callers that ask
-    /// at the same time share one question to the leader, and one view.
+    /// Returns a linearizable view: it contains every write acknowledged before this call. Concurrent callers share one
+    /// ReadIndex request and one view.
     pub fn read(&self) -> BoxFuture<'_, Result<View, ReadError>> {
         Box::pin(async move { reads::read(&self.inner).await })
     }
 
-    /// The rows that this node has applied, however old they are. Only for those who say that stale is fine: status pages,
-    /// planners.
+    /// Returns a view of the locally applied rows, which may be arbitrarily stale. For status pages and planners.
     pub fn read_stale(&self) -> View {
         View::open(&self.inner.node, &self.inner.current())
     }
 
-    /// The time that the log is sure of: what time destroys goes by this one, so that a clock that is wrong destroys nothing.
+    /// The quorum-confirmed time. Use it for time-based deletion, so that a wrong clock cannot destroy data.
     pub fn sure_time(&self) -> WallTime {
         self.inner.node.applied.times().sure
     }
 
-    /// Up to where the log is applied here. Rows that were read at this index are still what they were.
+    /// The last index applied on this node. Rows read at this index are still current here.
     pub fn applied_index(&self) -> LogIndex {
         self.inner.node.applied.index()
     }
 
-    /// Why nothing can be proposed, where that is so for as long as the process runs.
+    /// Returns the reason if this node is read-only, which lasts until it restarts.
     pub fn covered(&self) -> Option<&Covered> {
         self.inner.node.covered.as_deref()
     }
 
-    /// Says whether drives are short of room: then this node puts garbage into a run, without which it cannot be collected, within
-    /// seconds and not minutes.
+    /// Sets whether drives are low on space. If so, this node flushes garbage rows within seconds instead of minutes,
+    /// so that they can be collected.
     pub fn be_short_of_room(&self, short: bool) {
         self.inner.node.applied.be_short_of_room(short);
     }
 
-    /// Whether any drive of the cluster is short of room or full, so that garbage collection is urgent.
+    /// Whether any drive of the cluster is low on space or full, so that garbage collection is urgent.
     pub fn is_short_of_room(&self) -> bool {
         self.inner.node.applied.is_short_of_room() || self.is_full()
     }
 
-    /// Whether a node's metadata drives were full a moment ago. The state machine decides; this lets a gateway refuse a write
-    /// before it reads the body.
+    /// Whether a node's metadata drives were recently full. The state machine makes the final decision; this lets a
+    /// gateway reject a write before it reads the body.
     pub fn is_full(&self) -> bool {
         self.inner.node.applied.space.is_cluster_full()
     }
 
-    /// The session that writes and reads are begun under now. It changes when the log has ended the one before.
+    /// The current session. It changes when the previous one has expired.
     pub fn session(&self) -> SessionId {
         self.inner.current().id()
     }
 
-    /// Leave to write, and the name of the attempt.
+    /// Starts a write attempt.
     pub fn begin_write(&self) -> WriteTicket {
         WriteTicket::begin(self.inner.current())
     }
@@ -152,14 +151,14 @@ impl Client {
         self.inner.current()
     }
 
-    /// Ends the session: its leases end, and whatever it wrote and did not commit is garbage from now on. Tickets and
-    /// views that are still out are worth nothing after that.
+    /// Ends the session. Its leases are released, its uncommitted writes become garbage, and its outstanding tickets
+    /// and views become invalid.
     pub fn close(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.inner.ending.cancel();
             let ended = self.inner.ended.lock().unwrap_or_else(PoisonError::into_inner).take();
             if let Some(ended) = ended {
-                // An error says that the task has ended, too.
+                // An error also means that the task has ended.
                 ended.await.unwrap_or_default();
             }
         })
@@ -184,7 +183,8 @@ impl Inner {
         Ok(answer.outcomes)
     }
 
-    /// Whether the log has ended a session. Asked after one of its requests was answered so, at an index.
+    /// Checks the rows to confirm that a session has ended, after one of its requests was rejected for that reason at
+    /// `index`.
     async fn has_ended(&self, session: &Session, answered: LogIndex) -> bool {
         if !self.node.has_applied(answered).await {
             return false;
@@ -192,36 +192,37 @@ impl Inner {
         match SessionRow::get(&RowsAt(self.node.rows.view()), &session.id()) {
             Ok(row) => row.is_none(),
             Err(error) => {
-                tracing::error!(%error, session = %session.id(), "a session's row cannot be read");
+                tracing::error!(%error, session = %session.id(), "cannot read the session row");
                 false
             }
         }
     }
 
-    /// Begins another session in place of one that has ended, unless somebody has done so already.
+    /// Replaces an ended session, unless another task already has.
     async fn replace(&self, ended: &Arc<Session>) -> Result<(), ProposeError> {
         let _turn = self.registering.lock().await;
         if self.current().id() != ended.id() {
             return Ok(());
         }
-        tracing::warn!(session = %ended.id(), "the session had ended; another one begins");
+        tracing::warn!(session = %ended.id(), "metadata session expired; starting a new one");
         let session = register(&self.node, ended.kind()).await?;
         *self.current.lock().unwrap_or_else(PoisonError::into_inner) = session;
         Ok(())
     }
 }
 
-/// Registers a session. When the answer is lost the log may have one that nobody uses; it expires.
+/// Registers a session. If the response is lost, an unused session may remain until it expires.
 async fn register(node: &Node, kind: SessionKind) -> Result<Arc<Session>, ProposeError> {
     let id = SessionId(node.entropy.next_u64());
     node.own_session(id);
     let operation = Operation::RegisterSession { id, kind, node: node.config.node };
     let answer = node.proposer.without_session(&[operation]).await?;
     match answer.outcomes.as_slice() {
-        // From here on its views are opened at or behind its registration, which another node may have applied first.
+        // The session's views must not be older than its registration, which the leader may have applied before this
+        // node.
         [Outcome::Done] if node.has_applied(answer.index).await => Ok(Session::new(id, kind, answer.index)),
-        [Outcome::Done] => Err(ProposeError::Unavailable("this node does not follow the log".into())),
+        [Outcome::Done] => Err(ProposeError::Unavailable("this node is not keeping up with the log".into())),
         [Outcome::Refused(refusal)] => Err(ProposeError::Refused(refusal.clone())),
-        other => panic!("registering a session has one outcome of two kinds, and not {other:?}"),
+        other => panic!("unexpected outcome of RegisterSession: {other:?}"),
     }
 }

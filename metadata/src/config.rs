@@ -1,4 +1,4 @@
-//! How a node is run. The defaults are production's; tests and simulations make everything small.
+//! Configuration of a metadata node. The defaults are for production; tests and simulations use smaller values.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,51 +12,51 @@ use cairn_state_machine::FUNCTION_VERSION;
 use crate::applied::Pressure;
 use crate::peers::{NoPeers, Peers};
 
-/// How a node is run.
+/// Configuration of a metadata node.
 #[derive(Debug, Clone)]
 pub struct NodeConfig {
-    /// Which node this is.
+    /// The id of this node.
     pub node: NodeId,
-    /// The id under which it takes part in the log.
+    /// Its Raft member id.
     pub voter: u64,
-    /// What it knows of its own past under that id.
+    /// Whether it has used that member id before.
     pub standing: Standing,
-    /// The way to the other nodes.
+    /// The transport to other nodes.
     pub peers: Arc<dyn Peers>,
-    /// Whether a log that can only be read is served for reading. Only for a process that is alone: it elects itself without
-    /// a vote that anybody remembers.
+    /// Whether to serve reads from a log that has no write quorum. Safe only for a standalone server, which then elects
+    /// itself without persisting its vote.
     pub serve_covered: bool,
-    /// Where runs may lie: a directory on each of the node's drives, which exist. More than there are copies, so that
-    /// another can take the place of one that fails.
+    /// An existing directory for runs on each of the node's drives. Directories beyond `run_copies` replace those that
+    /// fail.
     pub run_directories: Vec<PathBuf>,
-    /// How many copies there are of each run: as many as of the log.
+    /// Number of copies of each run; the same as for the log.
     pub run_copies: usize,
     /// The reserves of the drives that the log and the runs are on. Without them, space is not monitored.
     pub reserves: Option<Arc<Reserves>>,
-    /// How many bytes of a run are fetched at once from a leader: a piece waits in memory, and goes over the same network as
-    /// the log.
+    /// Bytes of a run fetched per request during snapshot transfer. Each piece is buffered in memory and competes with
+    /// log replication for the network.
     pub piece_bytes: usize,
-    /// When a run is cut.
+    /// When to flush the memtable.
     pub cut: CutPolicy,
-    /// How much of the log is kept behind the newest run.
+    /// How much of the log to retain before the latest checkpoint.
     pub history: HistoryPolicy,
-    /// How often all runs are read back, to find copies that have rotted.
+    /// Interval between scrubs of all runs.
     pub scrub_every: Duration,
-    /// How sessions are kept alive.
+    /// Session timeouts.
     pub sessions: SessionPolicy,
-    /// Raft's timers.
+    /// Raft timeouts.
     pub timers: RaftTimers,
-    /// How long a proposal or a read waits before it answers that nothing is known.
+    /// Timeout for proposals and reads.
     pub deadline: Duration,
-    /// Who does what blocks.
+    /// Where blocking work runs.
     pub work: Work,
-    /// The latest version of the state machine's function that it takes part in. As long as one member is behind, entries are of
-    /// that one's: so an upgrade can be held back, and a test has an older release.
+    /// The newest state machine version that this node supports. The cluster uses the minimum over all members, so
+    /// lowering this holds back an upgrade or simulates an older release.
     pub function: u8,
 }
 
 impl NodeConfig {
-    /// The defaults of production, for a node that founds a cluster or goes on alone.
+    /// The production defaults, for a node that bootstraps a cluster or runs standalone.
     pub fn new(node: NodeId, voter: u64, run_directories: Vec<PathBuf>, run_copies: usize) -> Self {
         Self {
             node,
@@ -84,48 +84,47 @@ impl NodeConfig {
     }
 
     pub(crate) fn check(&self) {
-        assert!(self.run_copies > 0, "a run has a copy at least");
-        assert!(self.run_copies <= self.run_directories.len(), "a run's copies lie in as many directories");
-        assert!(self.piece_bytes > 0, "a piece has a byte at least");
-        assert!((1..=FUNCTION_VERSION).contains(&self.function), "a version that this release knows");
+        assert!(self.run_copies > 0, "run_copies must be at least 1");
+        assert!(self.run_copies <= self.run_directories.len(), "each copy of a run needs its own directory");
+        assert!(self.piece_bytes > 0, "piece_bytes must be at least 1");
+        assert!((1..=FUNCTION_VERSION).contains(&self.function), "unsupported state machine version");
         let sessions = self.sessions;
-        assert!(sessions.renew_at_most <= sessions.renew_at_least, "a session may be renewed when it must");
-        assert!(sessions.renew_at_least < sessions.term, "a session that is renewed lives");
+        assert!(sessions.renew_at_most <= sessions.renew_at_least, "the minimum renewal interval must not exceed the maximum");
+        assert!(sessions.renew_at_least < sessions.term, "sessions must be renewed before they expire");
     }
 }
 
-/// Where runs lie, which may change while a node runs.
+/// Where runs are stored. This can change while the node is running.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunPlaces {
-    /// A directory on each of the node's drives, which exist.
+    /// An existing directory on each of the node's drives.
     pub directories: Vec<PathBuf>,
-    /// How many copies there are of each run.
+    /// Number of copies of each run.
     pub copies: usize,
 }
 
-/// What a node knows of its own past when it starts. What it has promised under its id stands in its log; a log that is
-/// empty where it cannot be has been lost, and whoever went on with it would promise the opposite.
+/// How a node interprets an empty log at startup. A member that has lost its log has also lost its votes and
+/// acknowledgements, and could contradict them if it continued under the same id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// The first voter: an empty log means that the cluster is still to be formed.
+    /// The first voter. An empty log means that the cluster has yet to be bootstrapped.
     Founder,
-    /// Its id was given to it just now, and nothing was ever written under it: it waits to be sent the log.
+    /// A newly admitted member. It waits for the leader to replicate the log.
     Newcomer,
-    /// It has taken part under its id: an empty log refuses the start.
+    /// A member that has run before. Startup fails if the log is empty.
     Member,
 }
 
-/// Who does what blocks: writing and merging runs.
+/// Where blocking work, such as flushes and compactions, runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Work {
-    /// A thread of tokio's blocking pool: for real disks.
+    /// On tokio's blocking pool. For real disks.
     Threads,
-    /// The task itself: for simulations, where nothing blocks and every order must come again.
+    /// In the calling task. For deterministic simulations, where nothing blocks.
     Inline,
 }
 
 impl Work {
-    /// Does something that blocks.
     pub(crate) async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> T {
         match self {
             Self::Inline => work(),
@@ -133,22 +132,21 @@ impl Work {
                 Ok(done) => done,
                 Err(error) => match error.try_into_panic() {
                     Ok(panic) => std::panic::resume_unwind(panic),
-                    Err(cancelled) => panic!("work that blocks is only cancelled with its runtime: {cancelled}"),
+                    Err(cancelled) => panic!("blocking task was cancelled, which happens only at runtime shutdown: {cancelled}"),
                 },
             },
         }
     }
 }
 
-/// When a run is cut.
+/// When to flush the memtable to a run.
 #[derive(Debug, Clone, Copy)]
 pub struct CutPolicy {
-    /// When the overlay has grown to this.
+    /// Flush when the memtable reaches this size.
     pub overlay_bytes: u64,
-    /// When a start would have to apply this many bytes of entries again: rows that are written over and over do not
-    /// make the overlay grow, but the log.
+    /// Flush when a restart would have to replay this many bytes of the log.
     pub log_bytes: u64,
-    /// When garbage has waited this long to be in a run.
+    /// Flush when a garbage row has been waiting this long.
     pub garbage_age: Duration,
 }
 
@@ -159,24 +157,23 @@ impl Default for CutPolicy {
 }
 
 impl CutPolicy {
-    /// Whether size alone speaks for a cut.
+    /// Whether a flush is due, ignoring the age of garbage.
     pub(crate) fn is_due(&self, pressure: &Pressure) -> bool {
         pressure.is_urgent() || pressure.overlay_bytes >= self.overlay_bytes || pressure.log_bytes >= self.log_bytes
     }
 }
 
-/// How much of the log is kept behind the newest run, for audit and for looking back. Whatever is more goes, at the next
-/// cut.
+/// How much of the log before the latest checkpoint is retained for auditing. The excess is purged at the next flush.
 #[derive(Debug, Clone, Copy)]
 pub struct HistoryPolicy {
-    /// How old, by the time that the leader is sure of.
+    /// Maximum age, measured in quorum-confirmed time.
     pub age: Duration,
-    /// How many bytes of entries: some twentieth of a drive.
+    /// Maximum bytes of entries, typically about 5% of a drive.
     pub bytes: u64,
 }
 
 impl HistoryPolicy {
-    /// Keeps only what the next start needs.
+    /// Retains only what a restart needs.
     pub(crate) const NONE: Self = Self { age: Duration::ZERO, bytes: 0 };
 }
 
@@ -186,14 +183,14 @@ impl Default for HistoryPolicy {
     }
 }
 
-/// How sessions are kept alive and ended.
+/// Session renewal and expiry.
 #[derive(Debug, Clone, Copy)]
 pub struct SessionPolicy {
-    /// How long a session lives that is not renewed, by the leader's own stopwatch.
+    /// A session expires after this long without a renewal, measured on the leader's monotonic clock.
     pub term: Duration,
-    /// A session is renewed at least this often.
+    /// Maximum interval between renewals.
     pub renew_at_least: Duration,
-    /// And at most this often, when it has something to say that others wait for.
+    /// Minimum interval between renewals, used when a watermark has advanced.
     pub renew_at_most: Duration,
 }
 
@@ -207,22 +204,22 @@ impl Default for SessionPolicy {
     }
 }
 
-/// Raft's timers, in milliseconds. A group of one voter needs none of them: it elects itself as soon as it starts.
+/// Raft timeouts in milliseconds. A sole voter does not use them: it elects itself at startup.
 #[derive(Debug, Clone, Copy)]
 pub struct RaftTimers {
-    /// How often a leader is heard of.
+    /// Interval between heartbeats.
     pub heartbeat_ms: u64,
-    /// A voter stands for election when the leader was silent for the longer of these times and for one more that it draws
-    /// between the two. A round of an election may take the shorter one, in which votes must become durable.
+    /// A voter starts an election after the leader has been silent for `election_ms_max` plus a random time between the
+    /// two bounds. An election round, including making the votes durable, may take `election_ms_min`.
     pub election_ms_min: u64,
-    /// See there.
+    /// See `election_ms_min`.
     pub election_ms_max: u64,
 }
 
 impl Default for RaftTimers {
     fn default() -> Self {
-        // Somebody stands 1.7 to 2 s after the last word of a leader, and leads a moment later: within 3 s also where a busy
-        // disk takes its time. Half a dozen heartbeats have to be lost before that happens without need.
+        // An election starts 1.7 to 2 s after the last heartbeat and completes within 3 s even on a busy disk. About
+        // six consecutive heartbeats must be lost to cause a spurious one.
         Self { heartbeat_ms: 250, election_ms_min: 700, election_ms_max: 1_000 }
     }
 }

@@ -1,121 +1,120 @@
-//! What can go wrong, by what the caller does about it.
+//! Error types, organized by what the caller should do next.
 
 use cairn_core::{DriveId, SessionId};
 use cairn_state_machine::Refusal;
 
 use crate::raft::FormatError;
 
-/// Why a proposal has no answer.
+/// Why a proposal has no outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Nobody knows whether it happened, and it may still happen: look before proposing it again. S3: 503.
-    #[error("it is not known whether the proposal happened: {0}")]
+    /// The outcome is unknown and the proposal may still commit. Check before proposing it again. S3: 503.
+    #[error("the outcome of the metadata write is unknown: {0}")]
     Unavailable(String),
-    /// Nothing happened: too many proposals are waiting. Come back later. S3: 503 SlowDown.
-    #[error("too many proposals are waiting")]
+    /// Not applied: the proposal queue is full. Retry later. S3: 503 SlowDown.
+    #[error("too many metadata writes are waiting; retry later")]
     Overloaded,
-    /// Nothing happened: it has more operations or bytes than one proposal may. Take smaller steps.
+    /// Not applied: the proposal exceeds the limit on operations or bytes. Split it.
     #[error("the proposal is too large: {operations} operations, {bytes} bytes")]
     TooLarge {
-        /// How many operations it has.
+        /// Number of operations.
         operations: usize,
-        /// How many bytes they take.
+        /// Their encoded size.
         bytes: usize,
     },
-    /// Nothing happened: some member does not know this operation yet. It can be proposed once all members run a release that
-    /// does; `cairn raft status` shows who does not. S3: 503.
-    #[error("not all members know version {needs} of the state machine yet")]
+    /// Not applied: some member does not support this operation. Retry once all members are upgraded; `cairn raft
+    /// status` shows which are not. S3: 503.
+    #[error("not all members support state machine version {needs} yet; finish the upgrade")]
     NotYet {
-        /// The version that knows it.
+        /// The required state machine version.
         needs: u8,
     },
-    /// Nothing happened: the session had ended. The client has another one by now; what was written under the old one
-    /// cannot be committed any more. Begin the whole write again.
-    #[error("session {0} had ended")]
+    /// Not applied: the session has ended and the client has started a new one. Data written under the old session can
+    /// no longer be committed, so restart the whole write.
+    #[error("metadata session {0} has ended")]
     SessionEnded(SessionId),
-    /// Nothing happened: the node is being closed.
-    #[error("the metadata node is being closed")]
+    /// Not applied: the node is shutting down.
+    #[error("the metadata node is shutting down")]
     Closed,
-    /// Nothing happened, and nothing will before a start with more drives: the log can only be read. S3: 503.
+    /// Not applied: the log is read-only until the node restarts with more drives. S3: 503.
     #[error("{0}")]
     ReadOnly(Covered),
-    /// The state machine refused what the client does on its own account: forming, registering a session.
-    #[error("refused: {0}")]
+    /// The state machine rejected an internal operation: bootstrap or session registration.
+    #[error("rejected: {0}")]
     Refused(#[source] Refusal),
 }
 
-/// A log that is whole, and lies on fewer of its drives than an acknowledgement needs: it is read and not written.
+/// The log is complete, but too few of its drives are present to acknowledge a write. The node is read-only.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "nothing can be written: what is acknowledged lies on {copies} drives of the operation log, and too few of them are here; \
-     missing are {}",
+    "metadata is read-only: writes need {copies} drives of the operation log and too few are present; \
+     restore the missing drives and restart: {}",
     list(missing)
 )]
 pub struct Covered {
-    /// How many drives each part of it lies on.
+    /// Number of drives that a write must reach.
     pub copies: usize,
-    /// The drives that are not here.
+    /// The missing drives.
     pub missing: Vec<DriveId>,
 }
 
-/// Why there is no view.
+/// Why a view could not be opened.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// No leader can be asked at the moment. Come back later. S3: 503.
+    /// No leader is reachable. Retry later. S3: 503.
     #[error("metadata cannot be read: {0}")]
     Unavailable(String),
-    /// The node is being closed.
-    #[error("the metadata node is being closed")]
+    /// The node is shutting down.
+    #[error("the metadata node is shutting down")]
     Closed,
 }
 
-/// Why members are as they were, as far as is known.
+/// Why a membership change did not complete.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// It cannot be done, or not now: another change is under way, the member is unknown, or has not caught up. Look at the
-    /// members, and ask again once that has changed.
-    #[error("members cannot be changed so: {0}")]
+    /// Not possible now: another change is in progress, or the member is unknown or has not caught up.
+    #[error("membership change rejected: {0}")]
     Refused(String),
-    /// Nobody knows whether it happened: ask again, which changes nothing more.
-    #[error("it is not known whether members have changed: {0}")]
+    /// The outcome is unknown. Changes are idempotent, so retry.
+    #[error("the outcome of the membership change is unknown: {0}")]
     Unavailable(String),
-    /// The rows were not changed, or nobody knows.
+    /// The proposal that records the change failed or has an unknown outcome.
     #[error(transparent)]
     Propose(#[from] ProposeError),
 }
 
-/// Why a node does not start.
+/// Why a node failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The log holds bytes that this release cannot read.
+    /// The log contains data that this release cannot decode.
     #[error(transparent)]
     Format(#[from] FormatError),
     /// The operation log cannot be read.
-    #[error("the operation log: {0}")]
+    #[error("cannot read the operation log: {0}")]
     Log(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The log was opened on too few of its drives: it can be read, and nothing can be acknowledged. Bring them back.
-    #[error("the operation log can only be read: {} of its drives are missing: {}", missing.len(), list(missing))]
+    /// Too few of the log's drives are present to acknowledge writes. Restore them.
+    #[error("the operation log is read-only because {} of its drives are missing: {}", missing.len(), list(missing))]
     ReadOnly {
-        /// The drives that are not here.
+        /// The missing drives.
         missing: Vec<DriveId>,
     },
-    /// The runs that the newest mark names cannot be opened.
-    #[error("the rows: {0}")]
+    /// The runs of the latest checkpoint cannot be opened.
+    #[error("cannot read the metadata store: {0}")]
     Rows(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// Raft refuses what it found.
+    /// Raft failed to start.
     #[error("raft: {0}")]
     Raft(String),
-    /// The log is empty: nothing was ever formed here. Form it, or look for the drives that have it.
-    #[error("the cluster is not formed")]
+    /// The log is empty. Bootstrap the cluster, or find the drives that hold its log.
+    #[error("the cluster is not initialized")]
     NotFormed,
-    /// The node has taken part under this id, and its log does not know it any more. What it had promised is lost, so it
-    /// must never vote under that id again: have it admitted under a new one.
-    #[error("the log of member {member} is lost: it must join again under another id")]
+    /// The node has run under this member id but its log is gone. Its votes are lost, so it must never vote under that
+    /// id again and has to be admitted under a new one.
+    #[error("the log of member {member} is lost; the node must rejoin under a new member id")]
     Forgotten {
-        /// The id.
+        /// The member id.
         member: u64,
     },
-    /// The node stopped on the way.
+    /// The node failed during startup.
     #[error(transparent)]
     Stopped(#[from] NodeFailure),
 }
@@ -124,29 +123,29 @@ fn list(drives: &[DriveId]) -> String {
     drives.iter().map(DriveId::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Why a running node stopped. Nothing is acknowledged any more; restarting it is the way on, once the cause is gone.
+/// Why a running node stopped. It acknowledges nothing further; fix the cause and restart it.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum NodeFailure {
     /// The log cannot be written or read.
     #[error("the operation log failed: {0}")]
     Log(String),
-    /// Rows cannot be read or written. Going on would apply operations to rows that are not what the log says.
-    #[error("the rows failed at index {index}: {reason}")]
+    /// The LSM store cannot be read or written. Continuing would make the rows diverge from the log.
+    #[error("the metadata store failed at log index {index}: {reason}")]
     Rows {
-        /// Where in the log.
+        /// The log index.
         index: u64,
-        /// What happened.
+        /// The underlying error.
         reason: String,
     },
     /// The log has an entry that this release cannot apply. Start the release that wrote it, or a newer one.
-    #[error("the entry at index {index} cannot be applied: {reason}")]
+    #[error("cannot apply the log entry at index {index}: {reason}")]
     Entry {
-        /// Where in the log.
+        /// The log index.
         index: u64,
-        /// What is wrong with it.
+        /// The underlying error.
         reason: String,
     },
-    /// Raft gave up.
+    /// Raft stopped with a fatal error.
     #[error("raft stopped: {0}")]
     Raft(String),
 }

@@ -1,26 +1,26 @@
-//! When a session has been silent for too long. Pure: the stopwatch is handed in.
+//! Decides when a session has expired. Pure: the caller supplies the monotonic time.
 //!
-//! A session ends only by an operation that names the renewal that its proposer saw last, so a renewal that arrives in
-//! between saves it. The time is counted by the leader, from when it first saw that renewal: a new leader counts from
-//! zero, and no time stamp in a row expires anything. So does one that has not looked for a while, because it was stopped
-//! or its voters did not hear it: renewals could not reach it, and the silence was its own.
+//! The operation that ends a session names the last renewal that its proposer saw, so a renewal that commits first
+//! keeps the session alive. The leader measures from when it first observed that renewal; timestamps in rows are never
+//! used. A new leader starts from zero. So does a leader that has not polled for a while because it was paused or had
+//! no quorum, since renewals could not reach it during that time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_core::{Elapsed, LogIndex, SessionId};
 
-/// What a leader has seen of the sessions, and since when.
+/// The last renewal of each session, and when the leader first observed it.
 #[derive(Debug, Default)]
 pub(crate) struct Expiry {
     seen: BTreeMap<SessionId, (LogIndex, Elapsed)>,
-    /// When it looked last.
+    /// When `observe` was last called.
     looked: Option<Elapsed>,
 }
 
 impl Expiry {
-    /// Looks at all sessions there are, each with its last renewal. Returns those that have been silent for the whole
-    /// term, with the renewal that must still be their last. After half a term without a look it begins to count anew.
+    /// Takes all sessions with their last renewal, and returns those that have not renewed within `timeout`. If more
+    /// than half of `timeout` has passed since the previous call, all timers restart.
     pub(crate) fn observe(
         &mut self,
         now: Elapsed,
@@ -57,7 +57,7 @@ mod tests {
         Elapsed(Duration::from_secs(seconds))
     }
 
-    /// Looks every ten seconds until a session is silent, and says when that was.
+    /// Polls every ten seconds until the session expires, and returns that time.
     fn first_silent(expiry: &mut Expiry, from: u64, renewed: LogIndex) -> u64 {
         let mut now = from;
         while expiry.observe(at(now), TERM, &[(SessionId(1), renewed)]).is_empty() {
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn the_whole_term_is_counted_since_the_last_renewal_was_seen() {
+    fn session_expires_a_full_timeout_after_last_observed_renewal() {
         let (a, b) = (SessionId(1), SessionId(2));
         let mut expiry = Expiry::default();
         for now in (1000..1060).step_by(10) {
@@ -84,15 +84,15 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_looked_at_is_not_counted() {
+    fn long_polling_gap_restarts_the_timers() {
         let mut expiry = Expiry::default();
         assert_eq!(first_silent(&mut expiry, 1000, LogIndex(5)), 1060);
         for now in [2000, 2010, 2020] {
             assert_eq!(expiry.observe(at(now), TERM, &[(SessionId(1), LogIndex(7))]), []);
         }
-        assert_eq!(first_silent(&mut expiry, 2051, LogIndex(7)), 2111, "31 seconds without a look begin it anew");
+        assert_eq!(first_silent(&mut expiry, 2051, LogIndex(7)), 2111, "a gap of 31 seconds restarts the timer");
         let mut expiry = Expiry::default();
         assert_eq!(expiry.observe(at(3000), TERM, &[(SessionId(1), LogIndex(7))]), []);
-        assert_eq!(first_silent(&mut expiry, 3030, LogIndex(7)), 3060, "30 do not");
+        assert_eq!(first_silent(&mut expiry, 3030, LogIndex(7)), 3060, "a gap of 30 seconds does not");
     }
 }

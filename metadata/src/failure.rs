@@ -1,4 +1,4 @@
-//! The one place that knows whether the node has failed. The first cause is kept, everyone who waits hears of it.
+//! Records a fatal failure of the node. The first cause is kept and reported to all waiters.
 
 use std::sync::{Arc, OnceLock};
 
@@ -7,25 +7,24 @@ use tokio_util::sync::CancellationToken;
 use crate::error::NodeFailure;
 use crate::suspicion::Suspicion;
 
-/// Whether and why the node has stopped. Cheap to clone, all clones are one.
+/// Whether and why the node has failed. Clones share state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Failure {
     cause: Arc<OnceLock<NodeFailure>>,
     happened: CancellationToken,
-    /// Where it is noted that the rows are the cause.
+    /// Written if the LSM store is the cause.
     suspicion: Option<Suspicion>,
 }
 
 impl Failure {
-    /// One that leaves a note for the next start where rows are the cause.
     pub(crate) fn noting(suspicion: Suspicion) -> Self {
         Self { suspicion: Some(suspicion), ..Self::default() }
     }
 
-    /// Stops the node. Later causes are consequences of the first and only logged.
+    /// Stops the node. Later causes are assumed to follow from the first and are only logged.
     pub(crate) fn fail(&self, cause: NodeFailure) {
-        tracing::error!(%cause, "the metadata node stops");
-        // Before anybody hears of it: whoever does ends the process.
+        tracing::error!(%cause, "metadata node failed and is stopping");
+        // Write the marker before waking the waiters, which terminate the process.
         if let (NodeFailure::Rows { .. }, Some(suspicion), None) = (&cause, &self.suspicion, self.cause.get()) {
             suspicion.leave();
         }
@@ -34,12 +33,10 @@ impl Failure {
         }
     }
 
-    /// The first cause, if there was one.
     pub(crate) fn cause(&self) -> Option<NodeFailure> {
         self.cause.get().cloned()
     }
 
-    /// Whether there was one.
     pub(crate) fn has_happened(&self) -> bool {
         self.cause.get().is_some()
     }

@@ -1,13 +1,13 @@
-//! Rows that every request asks for and that seldom change: access keys, buckets, and what is configured for them.
+//! Caches the rows that every request reads and that rarely change: access keys, buckets and bucket configuration.
 //!
-//! They were written long ago, so whoever looks one up passes through everything newer; a GET asks for three of them, a PUT for
-//! six. What was found is kept here until one of these rows changes, and then all of it is forgotten.
+//! These rows are old, so a lookup has to search all newer runs first; a GET reads three of them and a PUT six. A
+//! change to any of them invalidates the whole cache.
 //!
 //! ```text
-//! an entry changes one -> `changed` is its index -> the rows have it -> so have views, which take nothing that was found before
+//! an entry changes a cached table -> `changed` = its index -> the rows are updated -> new views ignore older cache entries
 //! ```
-//! A view that is older than the last change reads the rows themselves. So does the state machine, always: what judges a commit
-//! is not remembered (invariant 8).
+//! A view older than the last change bypasses the cache. The state machine always does: a commit is never validated
+//! against cached data (invariant 8).
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,32 +19,30 @@ use cairn_state_machine::Table;
 
 use crate::applied::Effect;
 
-/// Where they stand.
+/// The cached tables.
 const TABLES: [Table; 4] = [Table::AccessKey, Table::BucketName, Table::Bucket, Table::BucketConfig];
 
-/// What says where data may go. It is read whole, and whoever does that keeps what he has made of it for as long as none of it
-/// changes.
+/// The tables that determine placement. Callers read them in full and cache the result until one of them changes.
 const LAYOUT: [Table; 3] = [Table::Profile, Table::Node, Table::Drive];
 
-/// The most rows that are kept, and the longest: some 4 MiB in all, for the keys of these tables are short.
+/// Limits on the number of cached rows and the size of each value: about 4 MiB in total, since the keys are short.
 const ROWS_MAX: usize = 4096;
 const VALUE_BYTES_MAX: usize = 1024;
 
-/// What was found of them.
 #[derive(Debug, Default)]
 pub(crate) struct Familiar {
-    /// The index at which one of them changed last.
+    /// The index of the last change to a cached table.
     changed: AtomicU64,
-    /// The same of the layout's rows.
+    /// The index of the last change to a layout table.
     layout_changed: AtomicU64,
     found: RwLock<Found>,
 }
 
 #[derive(Debug, Default)]
 struct Found {
-    /// What `changed` was when these were looked up.
+    /// The value of `changed` when these rows were read.
     since: u64,
-    /// By key; none where there is no such row.
+    /// `None` records that the row does not exist.
     rows: HashMap<Box<[u8]>, Option<Bytes>>,
 }
 
@@ -53,7 +51,7 @@ fn is_of(tables: &[Table], key: &[u8]) -> bool {
 }
 
 impl Familiar {
-    /// Takes note of what an entry changes. Called before any view can have it.
+    /// Invalidates whatever an entry changes. Must be called before any view can include the entry.
     pub(crate) fn pass(&self, index: LogIndex, effects: &[Effect]) {
         let changes = |tables: &[Table]| effects.iter().any(|(key, _)| is_of(tables, key));
         if changes(&TABLES) {
@@ -64,26 +62,27 @@ impl Familiar {
         }
     }
 
-    /// From this index on all of them may be others. Called before any view is at that index.
+    /// Invalidates everything as of `index`. Must be called before any view is at that index.
     pub(crate) fn forget(&self, index: LogIndex) {
         self.changed.fetch_max(index.0, Ordering::Release);
         self.layout_changed.fetch_max(index.0, Ordering::Release);
     }
 
-    /// Since which index the layout's rows are as a view at an index has them; none where they have changed behind it.
+    /// The index of the last layout change, or `None` if that is newer than a view at `at`.
     pub(crate) fn layout_since(&self, at: LogIndex) -> Option<LogIndex> {
         let changed = self.layout_changed.load(Ordering::Acquire);
         (at.0 >= changed).then_some(LogIndex(changed))
     }
 
-    /// A row as a view at an index has it; `find` looks it up there.
+    /// Returns a row as of index `at`, calling `find` on a miss.
     pub(crate) fn get<E>(
         &self,
         at: LogIndex,
         key: &[u8],
         find: impl FnOnce() -> Result<Option<Bytes>, E>,
     ) -> Result<Option<Bytes>, E> {
-        // The view is open, so every change that it has is known here. Later ones may be, too; then it is too old.
+        // The view is already open, so `changed` covers every change that it contains. If `changed` is later, the view
+        // is too old for the cache.
         let changed = self.changed.load(Ordering::Acquire);
         if !is_of(&TABLES, key) || at.0 < changed {
             return find();
@@ -113,7 +112,7 @@ impl Familiar {
             found.rows.clear();
             found.since = changed;
         }
-        // A copy: the value may be a slice of a block, which must not stay in memory with it.
+        // Copy the value: it may be a slice that would keep a whole block in memory.
         found.rows.insert(Box::from(key), row.map(Bytes::copy_from_slice));
     }
 }
@@ -132,7 +131,7 @@ mod tests {
         Some(Bytes::from_static(value.as_bytes()))
     }
 
-    /// What a view at an index reads where the rows have `there`, and whether they were asked.
+    /// Reads through the cache from a store that holds `stored`. Also returns whether the store was read.
     fn read(familiar: &Familiar, at: u64, key: &[u8], there: Option<Bytes>) -> (Option<Bytes>, bool) {
         let mut asked = false;
         let find = || {
@@ -144,12 +143,12 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_looked_up_once_until_it_changes() {
+    fn row_is_cached_until_it_changes() {
         let familiar = Familiar::default();
         assert_eq!(read(&familiar, 3, KEY, None), (None, true));
-        assert_eq!(read(&familiar, 4, KEY, row("not asked")), (None, false));
+        assert_eq!(read(&familiar, 4, KEY, row("not read")), (None, false));
         familiar.pass(LogIndex(5), &[(Bytes::from_static(OTHER), row("x"))]);
-        assert_eq!(read(&familiar, 5, KEY, row("not asked")), (None, false), "of other tables it does not matter");
+        assert_eq!(read(&familiar, 5, KEY, row("not read")), (None, false), "other tables do not invalidate the cache");
         familiar.pass(LogIndex(6), &[(Bytes::from_static(KEY), row("new"))]);
         assert_eq!(read(&familiar, 5, KEY, None), (None, true), "an older view");
         assert_eq!(read(&familiar, 6, KEY, row("new")), (row("new"), true));
@@ -157,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_while_it_is_looked_up_is_not_kept() {
+    fn row_invalidated_during_lookup_is_not_cached() {
         let familiar = Familiar::default();
         let find = || {
             familiar.forget(LogIndex(6));
@@ -166,11 +165,11 @@ mod tests {
         assert_eq!(familiar.get(LogIndex(5), KEY, find).unwrap(), row("old"));
         assert_eq!(read(&familiar, 6, KEY, row("new")), (row("new"), true));
         familiar.keep(0, KEY, Some(b"old"));
-        assert_eq!(read(&familiar, 6, KEY, None), (row("new"), false), "whoever comes late with it changes nothing");
+        assert_eq!(read(&familiar, 6, KEY, None), (row("new"), false), "a late insert of a stale value is ignored");
     }
 
     #[test]
-    fn a_layout_stands_until_one_of_its_rows_changes() {
+    fn layout_index_changes_only_with_layout_tables() {
         let familiar = Familiar::default();
         familiar.pass(LogIndex(3), &[(Bytes::from_static(KEY), row("x")), (Bytes::from_static(OTHER), None)]);
         assert_eq!(familiar.layout_since(LogIndex(3)), Some(LogIndex(0)));
@@ -182,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn other_rows_and_long_ones_are_not_kept() {
+    fn other_tables_and_large_values_are_not_cached() {
         let familiar = Familiar::default();
         let long = Some(Bytes::from(vec![0; VALUE_BYTES_MAX + 1]));
         for (key, there) in [(KEY, long), (OTHER, row("object")), (&[][..], None)] {

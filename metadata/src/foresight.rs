@@ -1,13 +1,13 @@
-//! What the next entry amounts to, judged while the log still writes it: disks take longer than that. Only where it was
-//! proposed: elsewhere nobody waits for it.
+//! Speculative execution: evaluates the next entry while the log is still syncing it. Only the node that proposed the
+//! entry does this, since only there is a caller waiting.
 //!
 //! ```text
-//! append --+--> operation log ---- r drives sync ----> committed --> Applier: takes over what is known, or judges
-//!          \--> judged by the rows as they are ------------------------^
+//! append --+--> operation log ---- r drives sync ----> committed --> Applier: reuses the result, or evaluates
+//!          \--> evaluate against the current rows --------------------^
 //! ```
-//! Nothing comes of it before the entry is committed: rows change and answers are given by the applier alone. What is known is
-//! of one entry, by term and index, as it was written, and of the rows at the index before it. Neither can change before that
-//! entry is applied, so judging it then would give the same. One that another leader's entry replaces is never asked for.
+//! The result has no effect until the entry commits: only the applier changes rows and sends responses. It is keyed by
+//! term and index and computed from the rows at the preceding index. Neither can change before the entry is applied, so
+//! evaluating it then would give the same result. If another leader's entry replaces it, the result is never used.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -19,21 +19,21 @@ use tokio_util::sync::CancellationToken;
 use crate::judge::{Judge, Judged};
 use crate::raft::{Alone, KeptEntry, Position, kept_entry};
 
-/// Judges entries before it is their turn.
+/// Evaluates entries before they are committed.
 #[derive(Debug)]
 pub(crate) struct Foresight {
     judge: Judge,
-    /// Held while an entry is judged: whoever wants to apply it waits, since that is done sooner than doing it anew.
+    /// Held during evaluation. The applier waits for it, which is faster than starting over.
     next: Mutex<Next>,
     written: Notify,
 }
 
-/// What is known of the next entry: one at a time, so this is bounded by what an entry may change.
+/// Only one entry is tracked at a time, which bounds memory use.
 #[derive(Debug, Default)]
 enum Next {
     #[default]
     Unknown,
-    /// It is being written. As the log has it.
+    /// The encoded entry, which is being written to the log.
     Written(Bytes),
     Judged(Position, Judged),
 }
@@ -47,8 +47,8 @@ impl Foresight {
         self.next.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An entry is on its way to the drives. Never waits: where another one is being judged, or waits for its turn, this is not
-    /// the next.
+    /// Submits an entry that is being written. Never blocks: if another entry is being evaluated or awaits its commit,
+    /// this one is not next.
     pub(crate) fn write(&self, entry: Bytes) {
         let Ok(mut next) = self.next.try_lock() else { return };
         if !matches!(*next, Next::Judged(..)) {
@@ -58,8 +58,7 @@ impl Foresight {
         }
     }
 
-    /// What an entry amounts to that is applied now; none where nobody has judged it. Whatever else is known is of no use
-    /// any more.
+    /// Takes the result for the entry being applied, if there is one. Any other state is discarded.
     pub(crate) fn take(&self, position: Position) -> Option<Judged> {
         let next = std::mem::take(&mut *self.lock());
         match next {
@@ -68,7 +67,7 @@ impl Foresight {
         }
     }
 
-    /// Judges entries as they are written, until the node is closed.
+    /// Evaluates submitted entries until the node is closed.
     pub(crate) async fn run(self: Arc<Self>, alone: Alone, stopping: CancellationToken) {
         loop {
             tokio::select! {
@@ -76,8 +75,8 @@ impl Foresight {
                 () = stopping.cancelled() => return,
                 () = self.written.notified() => {}
             }
-            // Those who send the entry to other members go first. Where there are none it is judged at once: to give way would wake
-            // another thread for nothing, just when the log's own threads need the processors.
+            // Let replication to other members run first. With no other members, yielding would only wake another
+            // thread just when the log's threads need the CPU.
             if !alone.is_proven() {
                 tokio::task::yield_now().await;
             }
@@ -85,7 +84,7 @@ impl Foresight {
         }
     }
 
-    /// Judges what is being written, if the rows are where it begins.
+    /// Evaluates the submitted entry if it directly follows the applied index.
     fn look(&self) {
         let mut next = self.lock();
         let Next::Written(entry) = std::mem::take(&mut *next) else { return };
@@ -94,7 +93,7 @@ impl Foresight {
         if rows.index().0 + 1 != position.index {
             return;
         }
-        // One that cannot be judged stops the node, but not before it is committed.
+        // An entry that fails to evaluate stops the node, but only once it is committed.
         if let Ok(judged) = self.judge.judge(rows, LogIndex(position.index), batch) {
             *next = Next::Judged(position, judged);
         }

@@ -1,11 +1,11 @@
-//! How much of the log is kept behind the newest run. Pure.
+//! Decides how much of the log to retain before the latest checkpoint. Pure.
 //!
-//! Everything up to the newest run is in the runs; the log behind it is kept for people who want to know what happened.
-//! It can be cut where a run was cut, so what is remembered is a list of checkpoints.
+//! Entries up to the latest checkpoint are already in the runs and are kept only for auditing. The log can be purged at
+//! the index of any earlier flush, so those indexes are remembered as purge points.
 //!
 //! ```text
-//! purged | c0 ..entries.. | c1 ..entries.. | c2 = newest run | entries that a start applies
-//!          ^ the log begins here
+//! purged | p0 ..entries.. | p1 ..entries.. | p2 = latest checkpoint | entries replayed at startup
+//!          ^ the log starts here
 //! ```
 
 use cairn_core::WallTime;
@@ -13,36 +13,36 @@ use cairn_core::WallTime;
 use crate::config::HistoryPolicy;
 use crate::raft::{AppliedState, CHECKPOINTS_MAX, Checkpoint, Position};
 
-/// What a new run makes of the checkpoints.
+/// The purge points after a flush.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
-    /// Where the log may still be cut, oldest first. The first is where it begins, the last is the new run's.
+    /// Oldest first. The log starts at the first; the last belongs to the new run.
     pub(crate) checkpoints: Vec<Checkpoint>,
 }
 
 impl Plan {
-    /// The last entry that nobody needs any more. A purge that was planned and lost in a crash is planned again with the
-    /// next run, because this only says where the log is to begin.
+    /// The last entry that may be purged. This is an absolute position, so a purge lost in a crash is repeated after
+    /// the next flush.
     pub(crate) fn purge_up_to(&self) -> Option<Position> {
         self.checkpoints.first().map(|base| base.last).filter(|last| last.index > 0)
     }
 }
 
-/// Where every log begins: with the entry that names its first member.
+/// The start of every log: the initial membership entry.
 const GENESIS: Checkpoint = Checkpoint { last: Position { term: 0, index: 0 }, time: WallTime(0), log_bytes: 0 };
 
-/// The new run's checkpoint joins the others; what is too old, too large or too many goes.
+/// Adds a purge point for the new run and drops those beyond the limits on age, size and count.
 pub(crate) fn plan(before: &[Checkpoint], applied: &AppliedState, policy: HistoryPolicy) -> Plan {
     let Some(last) = applied.last else { return Plan { checkpoints: before.to_vec() } };
-    // What time would throw away goes by the time that is sure.
+    // Use the quorum-confirmed time, so that a wrong clock cannot purge history.
     let newest = Checkpoint { last, time: applied.sure_time(), log_bytes: applied.log_bytes };
     let age_ms = u64::try_from(policy.age.as_millis()).unwrap_or(u64::MAX);
     let oldest_time = WallTime(newest.time.0.saturating_sub(age_ms));
     let mut checkpoints = if before.is_empty() { vec![GENESIS] } else { before.to_vec() };
     checkpoints.retain(|checkpoint| checkpoint.last.index < last.index);
     checkpoints.push(newest);
-    // The entries between a checkpoint and the next are as old as the next, and the log from a checkpoint on is as large
-    // as what came since.
+    // The entries between two purge points are as old as the later one. The log's size from a purge point on is the
+    // bytes written since.
     let too_much =
         |pair: &[Checkpoint]| pair[1].time < oldest_time || newest.log_bytes - pair[0].log_bytes > policy.bytes;
     let beyond = checkpoints.windows(2).take_while(|pair| too_much(pair)).count();
@@ -69,23 +69,23 @@ mod tests {
     const POLICY: HistoryPolicy = HistoryPolicy { age: Duration::from_secs(100), bytes: 1000 };
 
     #[test]
-    fn the_first_run_keeps_the_whole_log() {
+    fn first_flush_retains_whole_log() {
         let planned = plan(&[], &applied(40, 1_000_000, 900), POLICY);
         assert_eq!(planned.checkpoints, [GENESIS, checkpoint(40, 1_000_000, 900)]);
         assert_eq!(planned.purge_up_to(), None);
     }
 
     #[test]
-    fn what_is_too_old_or_too_large_goes() {
+    fn history_beyond_age_or_size_limit_is_purged() {
         let before = [checkpoint(10, 5, 100), checkpoint(20, 50, 200), checkpoint(30, 90, 900)];
         let kept = plan(&before, &applied(40, 100, 1000), POLICY);
         assert_eq!(kept.checkpoints.len(), 4);
-        assert_eq!(kept.purge_up_to(), Some(before[0].last), "where it begins already");
+        assert_eq!(kept.purge_up_to(), Some(before[0].last), "the log already starts there");
         let old = plan(&before, &applied(40, 160, 1000), POLICY);
         assert_eq!(
             old.checkpoints,
             [before[1], before[2], checkpoint(40, 160, 1000)],
-            "some behind 20 is young enough"
+            "some entries after 20 are within the age limit"
         );
         let large = plan(&before, &applied(40, 100, 1300), POLICY);
         assert_eq!(large.checkpoints, [before[2], checkpoint(40, 100, 1300)]);
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn without_history_everything_in_runs_goes() {
+    fn zero_retention_purges_all_flushed_entries() {
         let none = HistoryPolicy { age: Duration::ZERO, bytes: 0 };
         let planned = plan(&[checkpoint(10, 5, 100)], &applied(20, 6, 101), none);
         assert_eq!(planned.checkpoints, [checkpoint(20, 6, 101)]);
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn checkpoints_are_bounded() {
+    fn purge_points_are_bounded() {
         let before: Vec<_> = (1..=CHECKPOINTS_MAX as u64).map(|n| checkpoint(n, 50, 50)).collect();
         let planned = plan(&before, &applied(1000, 50, 50), POLICY);
         assert_eq!(planned.checkpoints.len(), CHECKPOINTS_MAX);

@@ -1,9 +1,9 @@
-//! What is done about sessions whose process is gone.
+//! Ends the sessions of processes that are gone.
 //!
-//! - Sessions that this node had before it started are ended at once, by the node itself. That is safe without waiting for their term: this
-//!   process holds the locks of the node's drives, so the process that had those sessions has ended, and whatever it had
-//!   sent was refused or is in the log before this. Were it wrong, the end would still name the last renewal.
-//! - Any other session is ended by the leader, when it was silent for a whole term by the leader's own stopwatch; see [`crate::expiry`].
+//! - At startup a node immediately ends the sessions of its previous process. It need not wait for them to expire: it
+//!   holds the drive locks, so that process has exited, and everything it sent was either rejected or is earlier in the
+//!   log. As a further guard, the operation names the session's last renewal.
+//! - The leader ends any other session that has not been renewed within the session timeout; see `ExpiryTracker`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,16 +19,16 @@ use crate::expiry::Expiry;
 use crate::node::Inner as Node;
 use crate::view::RowsAt;
 
-/// How many looks at the sessions there are in a term.
+/// Number of expiry checks per session timeout.
 const LOOKS_PER_TERM: u32 = 6;
 
-/// The most sessions that are ended in one proposal.
+/// Maximum number of sessions ended by one proposal.
 const ENDED_AT_ONCE: usize = 256;
 
-/// How long nobody looks again after the sessions of the time before could not be ended.
+/// Delay before retrying to end the previous process's sessions.
 const SWEEP_AGAIN: Duration = Duration::from_secs(1);
 
-/// Ends what has been silent for too long, whenever this node leads.
+/// Ends expired sessions whenever this node is the leader.
 pub(crate) async fn keep_house(node: Arc<Node>) {
     let stopping = node.tasks.stopping();
     let mut leadership = node.raft.leadership();
@@ -42,7 +42,7 @@ pub(crate) async fn keep_house(node: Arc<Node>) {
                 Err(_) => return,
             },
         };
-        // A leader of a new term counts from zero.
+        // Timers restart in each new term.
         let mut expiry = Expiry::default();
         let look = node.config.sessions.term / LOOKS_PER_TERM;
         while node.raft.leads() && node.raft.leadership().borrow().term == term {
@@ -65,7 +65,7 @@ pub(crate) async fn keep_house(node: Arc<Node>) {
     }
 }
 
-/// Ends the sessions that this node had before this process. `swept` becomes true when they are gone.
+/// Ends the sessions of this node's previous process, then sets `swept`.
 pub(crate) async fn sweep_until_done(node: Arc<Node>, swept: Sender<bool>) {
     let stopping = node.tasks.stopping();
     let work = async {
@@ -82,9 +82,9 @@ pub(crate) async fn sweep_until_done(node: Arc<Node>, swept: Sender<bool>) {
     }
 }
 
-/// Whether they are gone.
+/// Returns whether it succeeded.
 async fn sweep(node: &Node) -> bool {
-    // Everything that was committed before must be applied, or a session that was registered last would be overlooked.
+    // Apply everything committed so far, or the most recently registered session could be missed.
     let Some(index) = node.leader.until_read_index().await else { return false };
     let mut applied = node.applied.watch();
     if applied.wait_for(|applied| *applied >= index).await.is_err() {
@@ -99,14 +99,14 @@ async fn sweep(node: &Node) -> bool {
             end(node, &old).await
         }
         Err(error) => {
-            tracing::error!(%error, "session rows cannot be read");
+            tracing::error!(%error, "cannot read session rows");
             false
         }
     }
 }
 
-/// Whether a majority hears this leader, and everything that was acknowledged before is applied here. Where it is not so,
-/// renewals do not reach it either, and an end that it proposed would wait in its log for the day on which they do.
+/// Whether this leader has a quorum and has applied all acknowledged entries. Without a quorum, renewals cannot commit
+/// either, and a proposal to end a session would sit in the log and take effect when the quorum returns.
 async fn is_heard(node: &Node, patience: Duration) -> bool {
     let heard = async {
         let index = node.raft.read_index().await.ok()?;
@@ -119,25 +119,25 @@ async fn end_silent(node: &Node, expiry: &mut Expiry) {
     let sessions = match sessions(&RowsAt(node.rows.view())) {
         Ok(sessions) => sessions,
         Err(error) => {
-            tracing::error!(%error, "session rows cannot be read");
+            tracing::error!(%error, "cannot read session rows");
             return;
         }
     };
     let renewals: Vec<_> = sessions.iter().map(|(id, row)| (*id, row.renewed)).collect();
     let silent = expiry.observe(node.clock.elapsed(), node.config.sessions.term, &renewals);
     for (id, renewed) in &silent {
-        tracing::warn!(session = %id, %renewed, "a session was silent for its whole term and ends");
+        tracing::warn!(session = %id, %renewed, "ending a metadata session that was not renewed in time");
     }
     end(node, &silent).await;
 }
 
-/// Ends sessions that are still where they were seen. Whether all could be proposed.
+/// Ends each session unless it has been renewed since. Returns whether all proposals succeeded.
 async fn end(node: &Node, sessions: &[(SessionId, LogIndex)]) -> bool {
     for some in sessions.chunks(ENDED_AT_ONCE) {
         let ends: Vec<_> =
             some.iter().map(|&(id, renewed)| Operation::EndSession { id, last_renewal: Some(renewed) }).collect();
         if let Err(error) = node.proposer.without_session(&ends).await {
-            tracing::warn!(%error, "sessions were not ended; it will be tried again");
+            tracing::warn!(%error, "cannot end expired metadata sessions; retrying");
             return false;
         }
     }
@@ -156,7 +156,7 @@ fn sessions(rows: &dyn RowSource) -> Result<Vec<(SessionId, SessionRow)>, RowErr
                 ControlFlow::Continue(())
             }
             (Err(_), _) => {
-                damaged = Some(RowError::Damaged { key: format!("{key:02x?}"), what: "no session's key".into() });
+                damaged = Some(RowError::Damaged { key: format!("{key:02x?}"), what: "invalid session key".into() });
                 ControlFlow::Break(())
             }
             (_, Err(error)) => {

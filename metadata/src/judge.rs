@@ -1,5 +1,5 @@
-//! What an entry of operations amounts to, without any of it done: the rows at the index before, and the entry as it is
-//! written, give the changed rows and the answers.
+//! Evaluates a batch without side effects: computes the changed rows and the outcomes from the entry and the rows at
+//! the preceding index.
 
 use std::sync::Arc;
 
@@ -14,20 +14,17 @@ use crate::config::NodeConfig;
 use crate::error::NodeFailure;
 use crate::view::RowsAt;
 
-/// What an entry amounts to. Nothing, for one without operations.
+/// The result of evaluating an entry. Empty for an entry without operations.
 #[derive(Debug, Default)]
 pub(crate) struct Judged {
-    /// The rows that change.
     pub(crate) effects: Vec<Effect>,
-    /// What comes of its operations.
     pub(crate) outcomes: Vec<Vec<Outcome>>,
-    /// The times of its batch.
     pub(crate) times: Option<Times>,
-    /// What all effects come to with these.
+    /// The state hash after this entry.
     pub(crate) chained: Option<Chained>,
 }
 
-/// Judges entries. Cheap to clone.
+/// Evaluates entries. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Judge {
     pub(crate) rows: Rows,
@@ -36,7 +33,7 @@ pub(crate) struct Judge {
 }
 
 impl Judge {
-    /// Judges an encoded batch by the rows at the index before it.
+    /// Evaluates an encoded batch against the rows at the preceding index.
     pub(crate) fn judge(&self, rows: View, index: LogIndex, bytes: &[u8]) -> Result<Judged, NodeFailure> {
         let batch =
             Batch::decode(bytes).map_err(|error| NodeFailure::Entry { index: index.0, reason: error.to_string() })?;
@@ -47,7 +44,7 @@ impl Judge {
             ApplyError::Rows { index, source } => rows_failed(index, &source),
             error => NodeFailure::Entry { index: index.0, reason: error.to_string() },
         })?;
-        assert_eq!(applied.outcomes.len(), batch.proposals.len(), "each proposal has its outcomes");
+        assert_eq!(applied.outcomes.len(), batch.proposals.len(), "one list of outcomes per proposal");
         let chained = Chained::behind(self.applied.effects_hash(), index, &applied.effects);
         let times = Times { date: batch.time, sure: batch.sure_time() };
         let (effects, outcomes) = (applied.effects, applied.outcomes);

@@ -1,5 +1,5 @@
-//! What all effects came to at some entries of the log, so that members can be compared that are not at the same one just now.
-//! Pure.
+//! A history of state hashes at regular log indexes, so that members at different indexes can be checked for
+//! divergence. Pure.
 
 use std::collections::VecDeque;
 
@@ -7,29 +7,27 @@ use cairn_core::LogIndex;
 use minicbor::bytes::ByteArray;
 use minicbor::{Decode, Encode};
 
-/// One entry in so many is a landmark.
+/// The hash is sampled at every multiple of this index.
 const EVERY: u64 = 64;
 
-/// How many are remembered: a member that lacks some ten thousand entries is compared all the same.
+/// Number of samples retained: enough to compare a member that lags by tens of thousands of entries.
 const KEPT: usize = 1024;
 
-/// The hash of effects behind an entry.
+/// The state hash after an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Landmark {
-    /// The entry.
     #[n(0)]
     index: LogIndex,
-    /// The hash.
     #[n(1)]
     effects: ByteArray<32>,
 }
 
-/// The latest ones, in order.
+/// The most recent samples, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Landmarks(VecDeque<Landmark>);
 
 impl Landmarks {
-    /// An entry was applied, the next one or one behind it.
+    /// Called for each applied entry, in ascending order.
     pub(crate) fn pass(&mut self, index: LogIndex, effects: [u8; 32]) {
         if !index.0.is_multiple_of(EVERY) {
             return;
@@ -40,12 +38,11 @@ impl Landmarks {
         self.0.push_back(Landmark { index, effects: effects.into() });
     }
 
-    /// The newest.
     pub(crate) fn newest(&self) -> Option<Landmark> {
         self.0.back().copied()
     }
 
-    /// Whether another member's is the same here; none where nothing is known of that entry.
+    /// Compares another member's sample with ours. Returns `None` if there is no sample at that index.
     pub(crate) fn agree(&self, other: &Landmark) -> Option<bool> {
         let at = self.0.binary_search_by_key(&other.index, |landmark| landmark.index).ok()?;
         Some(self.0[at] == *other)
@@ -57,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_agree_where_both_have_been() {
+    fn members_are_compared_at_common_samples() {
         let (mut ahead, mut behind, mut astray) = (Landmarks::default(), Landmarks::default(), Landmarks::default());
         assert_eq!(ahead.newest(), None);
         let entries = EVERY * (KEPT as u64 + 2);
@@ -70,7 +67,7 @@ mod tests {
         }
         assert_eq!(ahead.agree(&behind.newest().unwrap()), Some(true));
         assert_eq!(ahead.agree(&astray.newest().unwrap()), Some(false));
-        assert_eq!(behind.agree(&ahead.newest().unwrap()), None, "it has not been there");
+        assert_eq!(behind.agree(&ahead.newest().unwrap()), None, "the lagging member has no such sample");
         assert_eq!(ahead.0.len(), KEPT);
         let first = Landmark { index: LogIndex(EVERY), effects: [7; 32].into() };
         assert_eq!(ahead.agree(&first), None, "forgotten");

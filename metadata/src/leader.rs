@@ -1,5 +1,7 @@
-//! The way to the leader, from any node: to itself where it leads, else over the network. A question that is under way
-//! when the lead changes is given up at once: what it asked for is asked again, of the next one.
+//! Routes requests to the Raft leader, locally or over the network. A request in flight when the leader changes is
+//! abandoned immediately and retried on the new leader.
+//!
+//! The submodules hold the leader's own duties: timestamps, member probes and session expiry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +15,12 @@ use crate::peers::{PeerCall, PeerError, Peers};
 use crate::raft::{ChangeRefused, Leadership, MemberChange, Raft, ReadIndexError};
 use crate::wire::Message;
 
-/// How long nobody asks again after there was no leader, or one that no longer leads; doubled each time.
+/// Initial delay before retrying when there is no leader or it has changed. Doubles on each attempt.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 
-/// And at most.
 const PAUSE_MAX: Duration = Duration::from_millis(400);
 
-/// The way to the leader. Cheap to clone.
+/// Sends requests to the current leader. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct LeaderWay {
     pub(crate) raft: Raft,
@@ -28,44 +29,38 @@ pub(crate) struct LeaderWay {
     pub(crate) deadline: Duration,
 }
 
-/// Who leads, as seen from here.
+/// The current leader, as far as this node knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lead {
-    /// This node.
     Here,
-    /// Another one.
+    /// Another node.
     There {
-        /// The member.
         member: u64,
-        /// Where it runs.
         node: NodeId,
     },
-    /// Nobody that is known.
+    /// No leader is known.
     Nobody,
 }
 
-/// The question for an index that holds everything that was acknowledged before it was asked.
+/// Requests an index that covers every write acknowledged before the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct IndexQuestion {
-    /// The member that is meant.
+    /// The target member.
     #[n(0)]
     pub(crate) to: u64,
 }
 
 impl Message for IndexQuestion {
-    const WHAT: &'static str = "question for an index";
+    const WHAT: &'static str = "read index request";
 }
 
-/// The answer.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum IndexAnswer {
-    /// The index.
     #[n(0)]
     Index(#[n(0)] LogIndex),
-    /// It does not lead.
     #[n(1)]
     NotLeader,
-    /// Too few voters answered it.
+    /// The leader could not confirm a quorum.
     #[n(2)]
     Unavailable(#[n(0)] String),
 }
@@ -74,35 +69,31 @@ impl Message for IndexAnswer {
     const WHAT: &'static str = "index";
 }
 
-/// The request to change members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct ChangeRequest {
-    /// The member that is meant.
+    /// The target member.
     #[n(0)]
     pub(crate) to: u64,
-    /// The change.
     #[n(1)]
     pub(crate) change: MemberChange,
 }
 
 impl Message for ChangeRequest {
-    const WHAT: &'static str = "change of members";
+    const WHAT: &'static str = "membership change request";
 }
 
-/// What came of it.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct ChangeAnswer {
-    /// Why not, where it did not.
+    /// `None` on success.
     #[n(0)]
     pub(crate) refused: Option<ChangeRefused>,
 }
 
 impl Message for ChangeAnswer {
-    const WHAT: &'static str = "reply to a change of members";
+    const WHAT: &'static str = "membership change response";
 }
 
 impl LeaderWay {
-    /// Who leads.
     pub(crate) fn lead(&self) -> Lead {
         let known = *self.raft.leadership().borrow();
         match (known.leader, known.node) {
@@ -112,7 +103,7 @@ impl LeaderWay {
         }
     }
 
-    /// Calls another node that leads. Given up when it is no longer known to lead.
+    /// Calls a remote leader. Fails as soon as that member is no longer known to be the leader.
     pub(crate) async fn call(
         &self,
         member: u64,
@@ -125,15 +116,15 @@ impl LeaderWay {
         tokio::select! {
             biased;
             reply = tokio::time::timeout(self.deadline, reply) => {
-                reply.unwrap_or_else(|_| Err(PeerError::Unreachable(format!("nothing within {:?}", self.deadline))))
+                reply.unwrap_or_else(|_| Err(PeerError::Unreachable(format!("timed out after {:?}", self.deadline))))
             }
             _ = leadership.wait_for(|known| known.leader != Some(member)) => {
-                Err(PeerError::Unreachable(format!("member {member} no longer leads")))
+                Err(PeerError::Unreachable(format!("member {member} is no longer the leader")))
             }
         }
     }
 
-    /// Asks the leader, once, for an index that holds everything that was acknowledged before.
+    /// Makes one attempt to get a read index from the leader.
     pub(crate) async fn read_index(&self) -> Result<LogIndex, ReadIndexError> {
         match self.lead() {
             Lead::Here => self.raft.read_index().await,
@@ -152,20 +143,20 @@ impl LeaderWay {
         }
     }
 
-    /// Asks until a leader answers. The caller bounds the time. None when Raft has ended.
+    /// Retries until a leader responds; the caller must apply a timeout. Returns `None` if Raft has stopped.
     pub(crate) async fn until_read_index(&self) -> Option<LogIndex> {
         let mut pause = Pause::new(self);
         loop {
             match self.read_index().await {
                 Ok(index) => return Some(index),
                 Err(ReadIndexError::Stopped) => return None,
-                Err(error) => tracing::debug!(%error, "the leader was asked for an index"),
+                Err(error) => tracing::debug!(%error, "read index request failed; retrying"),
             }
             pause.wait().await?;
         }
     }
 
-    /// Has the leader change members, once.
+    /// Makes one attempt to have the leader change the membership.
     pub(crate) async fn change_members(&self, change: MemberChange) -> Result<Result<(), ChangeRefused>, PeerError> {
         match self.lead() {
             Lead::Here => Ok(self.raft.change_members(change, self.deadline / 2).await),
@@ -180,7 +171,7 @@ impl LeaderWay {
         }
     }
 
-    /// Answers another node's question.
+    /// Handles another node's read index request.
     pub(crate) async fn answer_read_index(&self, body: &Bytes) -> Result<Bytes, PeerError> {
         let question = IndexQuestion::from_body(body).map_err(|error| PeerError::Refused(error.to_string()))?;
         self.raft.check_meant(question.to)?;
@@ -188,25 +179,25 @@ impl LeaderWay {
             Ok(Ok(index)) => IndexAnswer::Index(index),
             Ok(Err(ReadIndexError::NotLeader)) => IndexAnswer::NotLeader,
             Ok(Err(error)) => IndexAnswer::Unavailable(error.to_string()),
-            Err(_) => IndexAnswer::Unavailable(format!("no majority within {:?}", self.deadline)),
+            Err(_) => IndexAnswer::Unavailable(format!("no quorum within {:?}", self.deadline)),
         };
         Ok(answer.to_body())
     }
 
-    /// Changes members on behalf of another node.
+    /// Handles another node's membership change request.
     pub(crate) async fn answer_change(&self, body: &Bytes) -> Result<Bytes, PeerError> {
         let request = ChangeRequest::from_body(body).map_err(|error| PeerError::Refused(error.to_string()))?;
         self.raft.check_meant(request.to)?;
         let change = self.raft.change_members(request.change, self.deadline / 2);
         let refused = match tokio::time::timeout(self.deadline, change).await {
             Ok(result) => result.err(),
-            Err(_) => return Err(PeerError::Unreachable(format!("no majority within {:?}", self.deadline))),
+            Err(_) => return Err(PeerError::Unreachable(format!("no quorum within {:?}", self.deadline))),
         };
         Ok(ChangeAnswer { refused }.to_body())
     }
 }
 
-/// Waits between two questions: until somebody else leads, or for a moment that grows.
+/// Exponential backoff between attempts, cut short by a leadership change.
 #[derive(Debug)]
 pub(crate) struct Pause {
     leadership: Receiver<Leadership>,
@@ -215,16 +206,15 @@ pub(crate) struct Pause {
 }
 
 impl Pause {
-    /// A first wait is short.
     pub(crate) fn new(way: &LeaderWay) -> Self {
         let mut leadership = way.raft.leadership();
         leadership.mark_seen();
         Self { leadership, entropy: way.entropy.clone(), next: PAUSE_MIN }
     }
 
-    /// Waits until there is a leader to ask, for the first time or again. None when Raft has ended.
+    /// Waits for the backoff and then until a leader is known. Returns `None` if Raft has stopped.
     pub(crate) async fn wait(&mut self) -> Option<()> {
-        // Between half of it and all of it, so that those who were turned away together do not come back together.
+        // Add jitter so that requests that failed together do not retry together.
         let half = u64::try_from(self.next.as_millis()).unwrap_or(u64::MAX) / 2;
         let wait = Duration::from_millis(half + self.entropy.next_u64() % (half + 1));
         self.next = (self.next * 2).min(PAUSE_MAX);
@@ -242,13 +232,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn questions_and_answers_come_back() {
+    fn messages_round_trip() {
         let question = IndexQuestion { to: 7 };
         assert_eq!(IndexQuestion::from_body(&question.to_body()).unwrap(), question);
         for answer in [
             IndexAnswer::Index(LogIndex(1 << 40)),
             IndexAnswer::NotLeader,
-            IndexAnswer::Unavailable("no majority".into()),
+            IndexAnswer::Unavailable("no quorum".into()),
         ] {
             assert_eq!(IndexAnswer::from_body(&answer.to_body()).unwrap(), answer);
         }

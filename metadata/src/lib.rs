@@ -1,47 +1,41 @@
-//! The log is the truth: Raft over the operation log, the rows that it amounts to, and the client to both.
+//! The replicated metadata store: Raft over the operation log (the write-ahead log), an LSM tree of applied rows, and
+//! the client for both.
 //!
 //! ```text
-//!            propose                    entry                 acknowledged, committed            effects
-//! Client ─────────────> Proposer ───────────────> Raft ──────────────────────────────> Applier ──────────> Rows
-//!    ^                  (gathers)                  │ operation log                         │                 │
-//!    └──────────────── outcomes ───────────────────┼──────────────── <─────────────────────┘                 │
-//!    ^                                             │ ReadIndex                                               │
-//!    └──────────────── View ───────────────────────┴─────────────────────────────────────────────────────────┘
-//!
-//! On a node that does not lead, proposals and questions take one more step: Peers ~~~> MetadataNode::answer of the leader.
+//!            propose                    entry                 committed                  effects
+//! Client ─────────────> Proposer ───────────────> Raft ─────────────────────> Applier ──────────> LSM store
+//!    ^                  (batches)                   │ operation log              │                    │
+//!    └──────────────── outcomes ────────────────────┼────────────── <────────────┘                    │
+//!    ^                                              │ ReadIndex                                       │
+//!    └──────────────── View ────────────────────────┴─────────────────────────────────────────────────┘
 //! ```
+//! On a follower, proposals and ReadIndex requests are sent through [`Peers`] to the leader's
+//! [`MetadataNode::handle_rpc`].
 //!
-//! Where to look:
-//! - [`MetadataNode`] (`node`): a running node, which votes or only follows the log; [`NodeConfig`] (`config`); [`MetadataStatus`] (`status`)
-//! - [`Client`] (`client`): sessions, proposals, linearizable views; [`View`] (`view`), [`WriteTicket`] (`session`)
-//! - [`Peers`] (`peers`): the way to other nodes, as a trait that carries bytes; `wire`: what the bytes look like
-//! - `propose`: from many callers to one entry of the log, here or on the leader; `leader`: the way there
-//! - `members`: who takes part, and how that changes; `receiving`: the runs that a leader sends to who lacks its log
-//! - `raft`: the one room that knows openraft: its log store, its state machine, its network, what is kept as bytes
-//! - `applier`, `applied`: one entry after the other becomes rows; what else is known at an index
-//! - `familiar`: what of the rows every request asks for, remembered
-//! - `judge`, `foresight`: what an entry amounts to, and that this is known before the log has written it
-//! - [`MetadataNode::read_log`] (`reading`): the log itself, for people; `refusals`: what of it had no effect; [`authorship`]: who asked
-//! - `scrubbing`: reads runs back, now and then; `suspicion`: what a process leaves that could not read its rows
-//! - `runs`: flushes and compactions, and the order in which runs are marked and removed; `history`: what is kept of the log
-//! - `witnesses`: what the leader asks all members: the versions that they know, what their clocks say; `calendar`: what it makes of these;
-//!   `landmarks`: whether all have the same rows
-//! - `housekeeping`, `expiry`: the end of sessions whose process is gone
-//! - `session`: request numbers, tickets and views of one session; `session::marks` decides what it may publish
+//! Modules:
+//! - `node`: [`MetadataNode`] starts and connects everything else; see also [`NodeConfig`] and [`MetadataStatus`]
+//! - `client`: [`Client`], sessions and their watermarks, proposal batching, [`View`] and [`WriteTicket`]
+//! - `raft`: the only code that uses openraft: log storage, RPCs, membership, snapshot transfer and formats
+//! - `apply`: evaluates committed entries and applies them to the rows
+//! - `checkpoint`: flushes, compactions, log retention, scrubbing and space reserves
+//! - `leader`: routing to the leader, and its duties: timestamps, upgrades, divergence checks and session expiry
+//! - [`query`]: typed reads over a view, such as object lookups and listings
+//! - `peers`, `wire`: the transport trait and the message framing
+//! - `read_log`, [`principal`]: the log as an audit trail
 //!
-//! Decisions are pure and have files of their own (`calendar`, `expiry`, `history`, `landmarks`, `session::marks`, `session::window`);
-//! the tasks around them are started in one place (`tasks`), and hear of changes through `cairn_core::follow`. A failure of the log or the rows stops the node (`failure`):
-//! nothing is acknowledged any more, and the next start goes on from what the log holds.
+//! Decisions are pure functions in files of their own. All background tasks are started through `tasks`. A failure of
+//! the log or the LSM store stops the node (`failure`): it acknowledges nothing further, and the next startup recovers
+//! from the log.
 //!
-//! Words:
-//! - **proposal**: what one caller asks for in one request; **entry**: what the log carries: a batch of proposals
-//! - **view**: the rows at one index; **ReadIndex**: an index that holds everything acknowledged until now
-//! - **mark**: what the log says the runs are; **checkpoint**: a mark of the past, where the log can be cut
-//! - **number**: of a session's request; **counter**: of a session's write
+//! Terms:
+//! - **proposal**: the operations of one request; **entry**: a batch of proposals at one log index
+//! - **view**: the rows at one index; **read index**: an index that covers every write acknowledged so far
+//! - **checkpoint**: a log record that names the current runs; **purge point**: the index of an earlier flush
+//! - **number**: identifies a request within a session; **counter**: identifies a write within a session
+//! - **member**: a node that receives the log, under an id that is never reused; **voter**: a member that counts toward
+//!   the quorum
 //!
-//! - **member**: who is sent the log, under an id that is given once; **voter**: a member that is counted
-//!
-//! Deliberately not here: connections between nodes (bring a [`Peers`]), and deciding when a member is to be replaced.
+//! This crate does not manage connections (the caller supplies [`Peers`]) and does not decide when to replace a member.
 
 mod applied;
 mod applier;

@@ -1,14 +1,13 @@
-//! Members come and go: the rows say who was admitted and whose runs count, Raft's memberships say who decides. Each step
-//! may be repeated, and is, until it is known to have happened.
+//! Membership changes. The rows record which members are admitted and whose checkpoints hold back garbage collection;
+//! the Raft membership records who votes. Each step is idempotent and is retried until it is known to have succeeded.
 //!
 //! ```text
-//! admit   rows: an id           -> Raft: is sent the log
-//! seat    rows: its runs count  -> Raft: caught up, votes
-//! unseat                           Raft: votes no more, is sent the log
-//! dismiss Raft: takes part no more -> rows: counts no more
+//! admit    rows: assign an id          -> Raft: add as learner
+//! promote  rows: track its checkpoints -> Raft: wait for it to catch up, make it a voter
+//! demote                                  Raft: make it a learner
+//! remove   Raft: remove the member     -> rows: stop tracking it
 //! ```
-//! In this order those whose runs count are never fewer than those who vote, so garbage waits rather too long than too
-//! short.
+//! With this ordering the tracked members always include all voters, so garbage may be collected late but never early.
 
 use cairn_core::NodeId;
 use cairn_state_machine::{Operation, Outcome, Refusal};
@@ -20,8 +19,8 @@ use crate::node::Inner as Node;
 use crate::raft::{ChangeRefused, MemberChange};
 
 impl Client {
-    /// Gives a node an id under which it takes part in the log, and has it sent the log. It is known by
-    /// [`Operation::RegisterNode`] already; it may be started under its id afterwards. Asking again gives another id.
+    /// Assigns a member id to a node and adds it as a learner. The node must already be registered with
+    /// [`Operation::RegisterNode`], and can be started under the id afterwards. Each call assigns a new id.
     pub fn admit(&self, node: NodeId) -> BoxFuture<'_, Result<u64, ChangeError>> {
         Box::pin(async move {
             let member = match self.one(Operation::AdmitMember { node }).await? {
@@ -33,8 +32,8 @@ impl Client {
         })
     }
 
-    /// Gives a member a vote, once it has caught up. Another member of the same node loses its own: that is how a node that
-    /// has lost its log takes its place again.
+    /// Promotes a learner to voter once it has caught up. Any other voter on the same node is removed, which is how a
+    /// node that lost its log regains its place.
     pub fn seat(&self, member: u64) -> BoxFuture<'_, Result<(), ChangeError>> {
         Box::pin(async move {
             match self.one(Operation::SeatVoter { voter: member }).await? {
@@ -44,7 +43,8 @@ impl Client {
         })
     }
 
-    /// Says whether a node may have a vote. Nobody loses one by it here: whoever looks after the voters goes by it.
+    /// Records whether a node is eligible to vote. This changes no membership by itself; the voter reconciler acts on
+    /// it.
     pub fn let_vote(&self, node: NodeId, may: bool) -> BoxFuture<'_, Result<(), ChangeError>> {
         Box::pin(async move {
             match self.one(Operation::LetVote(node, may)).await? {
@@ -54,19 +54,18 @@ impl Client {
         })
     }
 
-    /// Takes a member's vote and leaves it the log. Its runs go on counting, as those of one that may be given its vote
-    /// back.
+    /// Demotes a voter to learner. Its checkpoints are still tracked, because it may be promoted again.
     pub fn unseat(&self, member: u64) -> BoxFuture<'_, Result<(), ChangeError>> {
         Box::pin(change(self.node(), MemberChange::Unseat { member }))
     }
 
-    /// Takes a member out, voting or not. To be asked of another node, as long as there is one: a member that takes part no
-    /// more does not learn what becomes of its proposals.
+    /// Removes a voter or learner. Call this on another node if there is one: a removed member does not learn the
+    /// outcomes of its proposals.
     pub fn dismiss(&self, member: u64) -> BoxFuture<'_, Result<(), ChangeError>> {
         Box::pin(async move {
             change(self.node(), MemberChange::Leave { member }).await?;
             match self.one(Operation::DismissMember { member }).await? {
-                // It was dismissed before.
+                // Already removed.
                 Outcome::Done | Outcome::Refused(Refusal::Unknown { .. }) => Ok(()),
                 other => Err(unexpected(&other)),
             }
@@ -75,7 +74,7 @@ impl Client {
 
     async fn one(&self, operation: Operation) -> Result<Outcome, ProposeError> {
         let mut outcomes = self.propose(vec![operation]).await?;
-        assert_eq!(outcomes.len(), 1, "one operation has one outcome");
+        assert_eq!(outcomes.len(), 1, "one outcome per operation");
         Ok(outcomes.remove(0))
     }
 }
@@ -83,11 +82,11 @@ impl Client {
 fn unexpected(outcome: &Outcome) -> ChangeError {
     match outcome {
         Outcome::Refused(refusal) => ChangeError::Refused(refusal.to_string()),
-        other => ChangeError::Refused(format!("answered {other:?}")),
+        other => ChangeError::Refused(format!("unexpected outcome {other:?}")),
     }
 }
 
-/// Has the leader make a change, whoever leads, within the deadline.
+/// Has the current leader make a change, retrying until the request timeout.
 async fn change(node: &Node, change: MemberChange) -> Result<(), ChangeError> {
     let attempt = async {
         let mut pause = crate::leader::Pause::new(&node.leader);
@@ -96,7 +95,7 @@ async fn change(node: &Node, change: MemberChange) -> Result<(), ChangeError> {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(ChangeRefused::Refused(reason))) => return Err(ChangeError::Refused(reason)),
                 Ok(Err(ChangeRefused::NotLeader)) => {}
-                Err(error) => tracing::debug!(%error, "a change of members is asked for again"),
+                Err(error) => tracing::debug!(%error, "membership change failed; retrying"),
             }
             if pause.wait().await.is_none() {
                 return Err(ChangeError::Unavailable("the metadata node has stopped".into()));

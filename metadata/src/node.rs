@@ -1,4 +1,4 @@
-//! The running node: Raft over the operation log, rows behind it, and the tasks that keep both.
+//! A running metadata node: connects Raft, the operation log and the LSM store, and starts their background tasks.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -35,13 +35,13 @@ use crate::tasks::Tasks;
 use crate::view::RowsAt;
 use crate::witnesses::{self, ask_members};
 
-/// A running node: a voter, or a member that follows the log. Cheap to clone; close it once.
+/// A running voter or learner. Cheap to clone; close it only once.
 #[derive(Debug, Clone)]
 pub struct MetadataNode {
     pub(crate) inner: Arc<Inner>,
 }
 
-/// What a node and its clients share.
+/// State shared by a node and its clients.
 #[derive(Debug)]
 pub(crate) struct Inner {
     pub(crate) config: Arc<NodeConfig>,
@@ -60,22 +60,23 @@ pub(crate) struct Inner {
     newest: NewestMark,
     keeper: Arc<KeeperReport>,
     pub(crate) run_places: follow::Sender<RunPlaces>,
-    /// The sessions that this process has begun, whatever became of them: 8 bytes for each start of a client.
+    /// Every session that this process has started, including ended ones. Grows by 8 bytes per session.
     own_sessions: Mutex<BTreeSet<SessionId>>,
-    /// Members whose rows are not what they are here. Looked for while this node leads.
+    /// Members whose state hash differs from ours. Updated only while this node is the leader.
     pub(crate) astray: Mutex<BTreeSet<u64>>,
     swept: follow::Receiver<bool>,
-    /// Why nothing can be written, where that is so.
+    /// Set if the node is read-only.
     pub(crate) covered: Option<Arc<Covered>>,
 }
 
 impl Inner {
-    /// A session of this process: never swept as a predecessor's. Said before it is proposed.
+    /// Records that a session belongs to this process, so that the startup sweep skips it. Call this before registering
+    /// it.
     pub(crate) fn own_session(&self, id: SessionId) {
         self.own_sessions.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
     }
 
-    /// Waits until the rows here contain an index. Whether they do: a node that has failed or hears nothing stays behind.
+    /// Waits until `index` is applied locally. Returns false if the node fails or the request timeout passes first.
     pub(crate) async fn has_applied(&self, index: LogIndex) -> bool {
         let mut applied = self.applied.watch();
         tokio::select! {
@@ -92,9 +93,9 @@ impl Inner {
 }
 
 impl MetadataNode {
-    /// Starts a node on its operation log: opens the runs that the newest mark names, applies the log behind them as
-    /// far as it is known to be committed, and takes up its part in Raft. Inside a tokio runtime; it is ready when
-    /// [`Self::ready`] says so. The log must take entries of somewhat more than 1 MiB: with segments of 4 MiB it does.
+    /// Starts a node: opens the runs of the latest checkpoint, replays the log as far as it is known to be committed,
+    /// and starts Raft. Must be called inside a tokio runtime; then wait for [`Self::ready`]. The log must accept
+    /// entries slightly larger than 1 MiB, which it does with 4 MiB segments.
     pub fn start(
         config: NodeConfig,
         log: OpLog,
@@ -131,7 +132,7 @@ impl MetadataNode {
         let suspicion = Suspicion::new(rows.files.clone(), config.run_directories.clone());
         let rows = open_rows(rows, mark.as_ref(), &config)?;
         if suspicion.is_there() {
-            // The process before could not read something. What it was is found here, and not in the midst of an entry.
+            // The previous process hit unreadable rows. Find the damage now, not while applying an entry.
             let all = rows.clone();
             let read = config.work.run(move || all.read_whole()).await;
             read.map_err(|error| StartError::Rows(error.into()))?;
@@ -215,7 +216,7 @@ impl MetadataNode {
             places: run_places.subscribe(),
             stopping: tasks.stopping(),
         };
-        // Where nothing can be written there is nothing to keep, and sessions that were left over stay so.
+        // A read-only node does no maintenance and leaves old sessions alone.
         let (swept_sender, swept) = follow(covered.is_some());
         if covered.is_none() {
             tasks.spawn(keeper.run());
@@ -256,15 +257,15 @@ impl MetadataNode {
         Ok(Self { inner })
     }
 
-    /// Forms a cluster of this voter alone: the first membership and the first operation. Doing it again for the same
-    /// cluster changes nothing, so a formation that was cut short is simply repeated.
+    /// Bootstraps a cluster with this node as its only voter by writing the initial membership and the first operation.
+    /// Idempotent for the same cluster, so an interrupted bootstrap can be repeated.
     pub fn form(&self, form: Operation) -> BoxFuture<'_, Result<(), ProposeError>> {
         Box::pin(async move {
             let Operation::Form { cluster, voter, .. } = &form else {
-                panic!("a cluster is formed by Form, not by {form:?}");
+                panic!("bootstrap requires a Form operation, got {form:?}");
             };
             let (cluster, voter) = (*cluster, *voter);
-            assert_eq!(voter, self.inner.config.voter, "the first voter is the one that forms");
+            assert_eq!(voter, self.inner.config.voter, "the first voter must be this member");
             self.inner.raft.initialize().await.map_err(ProposeError::Unavailable)?;
             let answer = self.inner.proposer.without_session(&[form]).await?;
             match answer.outcomes.as_slice() {
@@ -277,14 +278,14 @@ impl MetadataNode {
                     }
                 }
                 [Outcome::Refused(refusal)] => Err(ProposeError::Refused(refusal.clone())),
-                other => panic!("forming has one outcome of two kinds, and not {other:?}"),
+                other => panic!("unexpected outcome of Form: {other:?}"),
             }
         })
     }
 
-    /// Waits until there is a leader, everything that was committed is applied, and the sessions that this node had
-    /// before are ended. Says so where the cluster was never formed, or not to the end: then form it. Without a majority,
-    /// and for a newcomer that nobody sends the log to, it waits for as long as the caller does.
+    /// Waits until there is a leader, all committed entries are applied, and the sessions of this node's previous
+    /// process are ended. Fails with [`StartError::NotInitialized`] if the bootstrap is missing or incomplete. Waits
+    /// indefinitely without a quorum, or if this is a new member that receives no log.
     pub fn ready(&self) -> BoxFuture<'_, Result<(), StartError>> {
         Box::pin(async move {
             let inner = &self.inner;
@@ -296,7 +297,7 @@ impl MetadataNode {
                 let index = inner.leader.until_read_index().await.ok_or_else(ended)?;
                 inner.applied.watch().wait_for(|applied| *applied >= index).await.map_err(|_| ended())?;
                 inner.swept.clone().wait_for(|swept| *swept).await.map_err(|_| ended())?;
-                // A formation may have been cut short between the first membership and the first operation.
+                // The bootstrap may have been interrupted between the initial membership and the first operation.
                 let formed = ClusterRow::get(&RowsAt(inner.rows.view()), &());
                 let formed = formed.map_err(|error| StartError::Rows(error.into()))?;
                 formed.map(|_| ()).ok_or(StartError::NotFormed)
@@ -304,25 +305,25 @@ impl MetadataNode {
             tokio::select! {
                 biased;
                 failure = inner.failure.happened() => Err(failure.into()),
-                // A failure is the cause of whatever else went wrong.
+                // Prefer the node's failure, which is the root cause.
                 ready = ready => ready.map_err(|error| inner.failure.cause().map_or(error, StartError::Stopped)),
             }
         })
     }
 
-    /// Begins a session, which is renewed in the background for as long as the client lives.
+    /// Starts a session, which is renewed in the background while the client exists.
     pub fn client(&self, kind: SessionKind) -> BoxFuture<'_, Result<Client, ProposeError>> {
         Box::pin(async move { Client::begin(self.inner.clone(), kind).await })
     }
 
-    /// Why nothing can be written, where that is so: it serves reads, and a start with more drives is the way on.
+    /// Returns the reason if this node is read-only, which lasts until it restarts with more drives.
     pub fn covered(&self) -> Option<&Covered> {
         self.inner.covered.as_deref()
     }
 
-    /// Runs lie elsewhere from now on: what is there is copied in the background.
+    /// Changes where runs are stored. Existing runs are copied in the background.
     pub fn set_run_places(&self, places: RunPlaces) {
-        assert!(places.copies > 0 && places.copies <= places.directories.len(), "a run's copies lie in as many places");
+        assert!(places.copies > 0 && places.copies <= places.directories.len(), "each copy of a run needs its own directory");
         self.inner.run_places.change(|now| std::mem::replace(now, places.clone()) != places);
     }
 
@@ -332,7 +333,7 @@ impl MetadataNode {
         RowsAt(self.inner.rows.view())
     }
 
-    /// How it is doing.
+    /// The node's current status.
     pub fn status(&self) -> MetadataStatus {
         let inner = &self.inner;
         let leadership = *inner.raft.leadership().borrow();
@@ -366,8 +367,9 @@ impl MetadataNode {
         }
     }
 
-    /// Answers what another node asks. Bodies and replies have at most [`BODY_BYTES_MAX`](crate::BODY_BYTES_MAX) bytes; what
-    /// makes no sense, or is meant for another member, is refused. May take as long as a caller waits: ask many at a time.
+    /// Handles an RPC from another node. Requests and responses are limited to
+    /// [`BODY_BYTES_MAX`](crate::BODY_BYTES_MAX). Malformed or misaddressed requests are rejected. A call can take as
+    /// long as the request timeout, so handle calls concurrently.
     pub fn answer(&self, call: PeerCall, body: Bytes) -> BoxFuture<'_, Result<Bytes, PeerError>> {
         Box::pin(async move {
             let inner = &self.inner;
@@ -389,20 +391,21 @@ impl MetadataNode {
         })
     }
 
-    /// Hands the lead to another voter, if this node has it. Who leads then is decided by an election, in which that one has
-    /// the first word; the status shows it.
+    /// Starts a leadership transfer if this node is the leader. The target starts an election; check the status for the
+    /// result.
     pub fn transfer_lead(&self, to: u64) -> BoxFuture<'_, Result<(), ChangeError>> {
         Box::pin(async move { self.inner.raft.transfer(to).await.map_err(ChangeError::Unavailable) })
     }
 
-    /// The same, and waits until that one leads. Refuses where this node does not lead, or that one does not vote.
+    /// Transfers leadership and waits until the target is the leader. Fails if this node is not the leader or the
+    /// target is not a voter.
     pub async fn hand_lead(&self, to: u64, patience: Duration) -> Result<(), ChangeError> {
         let raft = &self.inner.raft;
         if !raft.leads() {
-            return Err(ChangeError::Refused("this member does not lead".into()));
+            return Err(ChangeError::Refused("this member is not the leader".into()));
         }
         if !raft.members().iter().any(|status| status.member == to && status.votes) {
-            return Err(ChangeError::Refused(format!("member {to} does not vote")));
+            return Err(ChangeError::Refused(format!("member {to} is not a voter")));
         }
         if to == raft.id() {
             return Ok(());
@@ -412,39 +415,39 @@ impl MetadataNode {
         match tokio::time::timeout(patience, leadership.wait_for(|known| known.leader == Some(to))).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ChangeError::Unavailable("the metadata node has stopped".into())),
-            Err(_) => Err(ChangeError::Unavailable(format!("member {to} does not lead within {patience:?}"))),
+            Err(_) => Err(ChangeError::Unavailable(format!("member {to} did not become the leader within {patience:?}"))),
         }
     }
 
-    /// Takes this machine's clock for right, because its operator says that it is: locks end by it from now on. Only where this
-    /// node votes alone: of several, a majority's clocks decide, and nobody needs to say it.
+    /// Accepts this machine's clock as correct, at an operator's request, so that object locks expire by it. Allowed
+    /// only on a sole voter; with several voters a majority of their clocks confirms the time.
     pub fn believe_clock(&self) -> Result<WallTime, ChangeError> {
         let inner = &self.inner;
         if !inner.raft.leads() {
-            return Err(ChangeError::Refused("this member does not lead".into()));
+            return Err(ChangeError::Refused("this member is not the leader".into()));
         }
         if inner.raft.members().iter().filter(|member| member.votes).count() > 1 {
-            return Err(ChangeError::Refused("several vote: the clocks of a majority decide".into()));
+            return Err(ChangeError::Refused("the cluster has several voters, so a majority of their clocks confirms the time".into()));
         }
         let wall = inner.clock.wall();
         inner.calendar.lock().unwrap_or_else(PoisonError::into_inner).agree(wall, inner.clock.elapsed());
         Ok(wall)
     }
 
-    /// Waits until the node fails. A process whose node has failed should end: a restart is the way on.
+    /// Waits until the node fails. The process should then exit and be restarted.
     pub fn failed(&self) -> BoxFuture<'_, NodeFailure> {
         Box::pin(async move { self.inner.failure.happened().await })
     }
 
-    /// Takes no more proposals, waits for those under way, and closes the log so that the next start finds nothing in
-    /// flight. Close the clients first: sessions that are still open are ended by the next start.
+    /// Stops accepting proposals, waits for those in flight, and closes the log cleanly. Close the clients first;
+    /// sessions left open are ended at the next startup.
     pub fn close(self) -> BoxFuture<'static, Result<(), NodeFailure>> {
         Box::pin(async move {
             let inner = &self.inner;
             inner.tasks.stop().await;
             let raft = inner.raft.shutdown().await.map_err(NodeFailure::Raft);
             let log = inner.log.close().await.map_err(|error| NodeFailure::Log(error.to_string()));
-            // Whatever failed first is the cause of the rest.
+            // The first failure is the root cause of any others.
             inner.failure.cause().map_or(Ok(()), Err)?;
             raft.and(log)
         })
@@ -452,7 +455,7 @@ impl MetadataNode {
 }
 
 fn ended() -> StartError {
-    StartError::Raft("it has ended".into())
+    StartError::Raft("stopped unexpectedly".into())
 }
 
 fn open_rows(options: RowsOptions, mark: Option<&Mark>, config: &NodeConfig) -> Result<Rows, StartError> {
@@ -461,7 +464,7 @@ fn open_rows(options: RowsOptions, mark: Option<&Mark>, config: &NodeConfig) -> 
         None => RunSet::empty(),
     };
     if let Some(mark) = mark {
-        assert_eq!(mark.applied.last.map(|last| last.index), Some(set.index().0), "a mark names the rows at its index");
+        assert_eq!(mark.applied.last.map(|last| last.index), Some(set.index().0), "checkpoint and run set must be at the same index");
     }
     Rows::open(options, &set, &config.run_directories).map_err(|error| StartError::Rows(error.into()))
 }

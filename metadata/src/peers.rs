@@ -1,10 +1,10 @@
-//! The way to other nodes, as this crate sees it: a call carries bytes there and brings bytes back. Who connects,
-//! authenticates and frames is somebody else's affair, and so is the simulated network of the tests.
+//! The transport to other nodes: an RPC that carries opaque bytes. The caller implements connections, authentication
+//! and framing; tests use a simulated network.
 //!
 //! ```text
-//! openraft, proposals, reads -> Peers::call(node, PeerCall, body) ~~~> MetadataNode::answer(PeerCall, body) -> reply
+//! openraft, proposals, reads -> Peers::call(node, PeerCall, body) ~~~> MetadataNode::handle_rpc(PeerCall, body)
 //! ```
-//! What the bodies say is described in `docs/formats/raft-wire.md`.
+//! The messages are specified in `docs/formats/raft-wire.md`.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -13,36 +13,36 @@ use bytes::Bytes;
 use cairn_core::NodeId;
 use futures::future::BoxFuture;
 
-/// What one node asks of another.
+/// The RPC methods between metadata nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PeerCall {
-    /// The leader's entries: long at times, answered when they are durable, and to arrive in order.
+    /// Replicates entries. May be large, must arrive in order, and completes when the entries are durable.
     Append,
-    /// That the leader is there. It must never wait behind entries: whoever does not hear it in time stands for election,
-    /// and reads wait for its answers.
+    /// A leader's heartbeat. It must never queue behind entries: a late heartbeat causes an election, and reads wait
+    /// for its responses.
     Heartbeat,
-    /// A candidate asks for a vote.
+    /// A candidate's vote request.
     Vote,
-    /// Somebody asks whether it would be given one.
+    /// A pre-vote request, which checks whether an election could succeed.
     PreVote,
-    /// The leader gives its place to another voter.
+    /// Transfers leadership to another voter.
     Transfer,
-    /// The leader's newest mark, whose runs the asked node is to fetch.
+    /// Offers the leader's latest checkpoint as a snapshot, whose runs the receiver then fetches.
     Install,
-    /// Proposals, for the leader.
+    /// Forwards proposals to the leader.
     Propose,
-    /// A question to the leader for an index that holds everything acknowledged.
+    /// Requests a read index from the leader.
     ReadIndex,
-    /// A change of members, for the leader.
+    /// Forwards a membership change to the leader.
     Members,
-    /// A piece of a run.
+    /// Fetches a piece of a run.
     Run,
-    /// What a member knows and what its clock says.
+    /// Probes a member for its supported version, clock and state hash.
     About,
 }
 
 impl PeerCall {
-    /// All of them.
+    /// Every method.
     pub const ALL: [Self; 11] = [
         Self::Append,
         Self::Heartbeat,
@@ -57,7 +57,7 @@ impl PeerCall {
         Self::About,
     ];
 
-    /// Its name between nodes.
+    /// The method's name on the wire.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Append => "append",
@@ -74,28 +74,28 @@ impl PeerCall {
         }
     }
 
-    /// The call of a name; none for a name that this release does not know.
+    /// Parses a wire name. Returns `None` if this release does not know it.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|call| call.name() == name)
     }
 }
 
-/// Why a call brought no reply.
+/// Why an RPC failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    /// Nobody knows whether the call arrived, or it was not answered in time. It may still have an effect.
-    #[error("no answer: {0}")]
+    /// No response arrived in time. The request may still take effect.
+    #[error("no response: {0}")]
     Unreachable(String),
-    /// The node answered that it will not: it has another id, has stopped, or does not understand. Nothing happened.
-    #[error("refused: {0}")]
+    /// The node rejected the request because it has another member id, has stopped, or cannot decode it. Nothing
+    /// happened.
+    #[error("rejected: {0}")]
     Refused(String),
 }
 
-/// The way to other nodes.
+/// The transport to other nodes.
 pub trait Peers: Debug + Send + Sync + 'static {
-    /// Calls a node and waits for its reply, at most until the deadline. A body has at most
-    /// [`BODY_BYTES_MAX`](crate::BODY_BYTES_MAX) bytes, and so has a reply. A call whose future is dropped may or may not
-    /// arrive.
+    /// Calls a node and waits up to `timeout` for its response. Both bodies are limited to
+    /// [`BODY_BYTES_MAX`](crate::BODY_BYTES_MAX). If the future is dropped, the request may or may not be delivered.
     fn call(
         &self,
         to: NodeId,
@@ -105,13 +105,13 @@ pub trait Peers: Debug + Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Bytes, PeerError>>;
 }
 
-/// What a node has that is alone: nobody can be reached, and nobody is answered for.
+/// The transport of a standalone node, on which every call fails.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoPeers;
 
 impl Peers for NoPeers {
     fn call(&self, to: NodeId, _: PeerCall, _: Bytes, _: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        Box::pin(std::future::ready(Err(PeerError::Unreachable(format!("there is no way to node {to}")))))
+        Box::pin(std::future::ready(Err(PeerError::Unreachable(format!("no route to node {to}")))))
     }
 }
 
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_call_has_a_name_of_its_own() {
+    fn method_names_round_trip() {
         for call in PeerCall::ALL {
             assert_eq!(PeerCall::from_name(call.name()), Some(call));
         }

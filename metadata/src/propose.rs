@@ -1,16 +1,15 @@
-//! From many callers to one entry of the log.
+//! Batches concurrent proposals into log entries.
 //!
 //! ```text
 //! propose --+                                        +--> outcomes
-//! propose --+--> bounded queue --> one batch, one ---+--> outcomes      while entries are under way, the next gathers
+//! propose --+--> bounded queue --> one batch, one ---+--> outcomes      the next batch fills while one is in flight
 //! propose --+                      entry             +--> outcomes
 //! ```
-//! A node that does not lead sends what it has gathered to the one that does, where it is gathered once more. A proposal
-//! that was sent and not answered is sent again under its number, so it has one effect, whoever leads by then.
+//! A follower forwards its batches to the leader, which batches them again. A proposal that gets no response is resent
+//! with the same request number, so it takes effect exactly once even if the leader changes.
 //!
-//! A lone proposal waits for nobody. How many entries may be under way at a time is bounded, so that a crowd gathers
-//! into few large entries instead of many small ones; see [`ENTRIES_UNDER_WAY_MAX`]. Those who were answered together come back one
-//! after the other, and the first of them lets the others have their turn; see [`Gathering::fill`].
+//! A single proposal is never delayed. The number of entries in flight is bounded ([`ENTRIES_IN_FLIGHT_MAX`]), so under
+//! load proposals form a few large entries instead of many small ones. See also [`BatchBuilder::fill`].
 
 mod encoded;
 mod forward;
@@ -40,57 +39,53 @@ use crate::tasks::Tasks;
 use encoded::EncodedOperations;
 use gathering::{Gathering, Versions};
 
-/// How many entries may be under way. With more, the device never waits for the state machine, but a crowd is split into
-/// smaller entries, each with its own cost: measured, one entry at a time commits half as much again as two with 64
-/// clients, and as much with 512. A second voter's round trips will be another matter.
+/// Maximum number of entries in flight. More would keep the device busy while the state machine runs, but would split
+/// the load into smaller entries, each with a fixed cost. Measured on a single voter, one entry commits 1.5 times as
+/// much as two with 64 clients, and the same with 512.
 const ENTRIES_UNDER_WAY_MAX: u32 = 1;
 
-/// How many bundles of proposals may be on their way to a leader elsewhere. While some are, the next gathers; more than one
-/// so that the way there and back does not add to the wait of those who come behind.
+/// Maximum number of batches in flight to a remote leader. More than one, so that later proposals do not wait for an
+/// extra round trip.
 const FORWARDS_UNDER_WAY_MAX: u32 = 4;
 
-/// How many proposals may wait to be gathered. A session has at most 1,024 requests out, so this is some sessions' worth;
-/// with the bound of a proposal it also bounds the memory.
+/// Capacity of the proposal queue: several sessions' worth at 1,024 requests each. Together with the proposal size
+/// limit, it bounds memory use.
 const QUEUE_MAX: usize = 4096;
 
-/// What comes of a proposal that was handed in.
 type ProposalResult = Result<Answer, WriteError>;
 
-/// The outcomes of a proposal, and where in the log they came about.
+/// The outcomes of a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Answer {
     /// The entry that carried it.
     #[n(0)]
     pub(crate) index: LogIndex,
-    /// One for each operation. A repeated request has its first answer.
+    /// One per operation. A repeated request returns its original outcomes.
     #[n(1)]
     pub(crate) outcomes: Vec<Outcome>,
 }
 
-/// A proposal that waits to be gathered.
+/// A queued proposal.
 #[derive(Debug)]
 struct Waiting {
-    /// Whose request it is.
     asker: Asker,
-    /// What it asks for.
     operations: Arc<EncodedOperations>,
-    /// Where the outcomes go.
     reply: oneshot::Sender<ProposalResult>,
 }
 
-/// Who asks.
 #[derive(Debug)]
 enum Asker {
-    /// Somebody who needs no session.
+    /// A proposal that needs no session.
     Anyone,
-    /// A session of this process, under a number.
+    /// A local session and the request number.
     Session(Arc<Session>, u64),
-    /// A node that does not lead, for one of its own. It is never sent on: who leads decides, or says that it does not.
+    /// Forwarded by a follower. It is never forwarded again: this node either proposes it or responds that it is not
+    /// the leader.
     Peer(Option<RequestId>),
 }
 
 impl Asker {
-    /// The request, with what its session has been answered until now.
+    /// The request id, including the session's lowest outstanding request number.
     fn request(&self) -> Option<RequestId> {
         match self {
             Self::Anyone => None,
@@ -100,16 +95,15 @@ impl Asker {
     }
 }
 
-/// Hands proposals in and waits for what comes of them. Cheap to clone.
+/// Submits proposals and waits for their outcomes. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Proposer {
     queue: mpsc::Sender<Waiting>,
     way: LeaderWay,
-    /// Why nothing can be written, where that is so.
     covered: Option<Arc<Covered>>,
 }
 
-/// The number of a request, given back when nobody waits for its answer any more.
+/// Releases a request number when dropped.
 #[derive(Debug)]
 struct Number<'a> {
     session: &'a Arc<Session>,
@@ -123,19 +117,19 @@ impl Drop for Number<'_> {
 }
 
 impl Proposer {
-    /// A proposer, and the queue that [`gather`] empties.
+    /// Returns a proposer and the queue to pass to [`run_batcher`].
     pub(crate) fn new(way: LeaderWay, covered: Option<Arc<Covered>>) -> (Self, Queue) {
         let (queue, waiting) = mpsc::channel(QUEUE_MAX);
         (Self { queue, way, covered }, Queue(waiting))
     }
 
-    /// Proposes what needs no session: operations that have one effect however often they are applied.
+    /// Proposes idempotent operations, which need no session.
     pub(crate) async fn without_session(&self, operations: &[Operation]) -> Result<Answer, ProposeError> {
         let operations = Arc::new(EncodedOperations::encode(operations)?);
         self.until_deadline(None, operations).await
     }
 
-    /// Proposes as a request of a session, which has one effect.
+    /// Proposes operations as a session request, which takes effect exactly once.
     pub(crate) async fn in_session(
         &self,
         session: &Arc<Session>,
@@ -145,7 +139,7 @@ impl Proposer {
         self.until_deadline(Some(session), operations).await
     }
 
-    /// Proposes as a certain request of a session, as somebody does who has lost the first answer.
+    /// Proposes with a given request number, like a retry after a lost response.
     #[cfg(test)]
     pub(crate) async fn as_request(
         &self,
@@ -156,11 +150,11 @@ impl Proposer {
         let operations = Arc::new(EncodedOperations::encode(operations)?);
         let (reply, answer) = oneshot::channel();
         let waiting = Waiting { asker: Asker::Session(session.clone(), number), operations, reply };
-        self.queue.send(waiting).await.expect("the node runs");
-        Ok(answer.await.expect("the node runs").expect("the node leads"))
+        self.queue.send(waiting).await.expect("the node is running");
+        Ok(answer.await.expect("the node is running").expect("the node is the leader"))
     }
 
-    /// Takes what another node sends, and waits for what comes of it.
+    /// Handles proposals forwarded by a follower.
     pub(crate) async fn answer(&self, body: &Bytes) -> Result<Bytes, PeerError> {
         forward::answer(self, body).await
     }
@@ -173,7 +167,7 @@ impl Proposer {
         if let Some(covered) = &self.covered {
             return Err(ProposeError::ReadOnly((**covered).clone()));
         }
-        // Once it was handed in, it may happen: then a deadline says that nothing is known.
+        // Once the proposal is queued it may commit, so a timeout then means that the outcome is unknown.
         let mut handed_in = false;
         let attempt = self.attempt(session, operations, &mut handed_in);
         match tokio::time::timeout(self.way.deadline, attempt).await {
@@ -205,7 +199,7 @@ impl Proposer {
                 number.as_ref().map_or(Asker::Anyone, |number| Asker::Session(number.session.clone(), number.number));
             let (reply, answer) = oneshot::channel();
             let waiting = Waiting { asker, operations: operations.clone(), reply };
-            // What was handed in before may still happen, whatever becomes of it now.
+            // An earlier attempt may still commit, whatever happens to this one.
             let before = std::mem::replace(handed_in, true);
             match self.queue.try_send(waiting) {
                 Ok(()) => {}
@@ -214,12 +208,12 @@ impl Proposer {
                 Err(TrySendError::Closed(_)) => return Err(ProposeError::Closed),
             }
             match answer.await {
-                // The first copy may have had its effect before the session ended.
+                // The earlier attempt may have taken effect before the session ended.
                 Ok(Ok(answer)) if before && answer.outcomes.iter().all(is_ended) => {
-                    return Err(ProposeError::Unavailable("its session ended while it was under way".into()));
+                    return Err(ProposeError::Unavailable("the session ended while the request was in flight".into()));
                 }
                 Ok(Ok(answer)) => return Ok(answer),
-                // With the same number it has one effect, even if another leader commits what this one had written.
+                // Retrying with the same number is safe even if the next leader commits the earlier attempt.
                 Ok(Err(WriteError::NotLeader)) => {
                     if pause.wait().await.is_none() {
                         return Err(ProposeError::Unavailable("the metadata node has stopped".into()));
@@ -228,7 +222,7 @@ impl Proposer {
                 Ok(Err(WriteError::Busy)) if !before => return Err(ProposeError::Overloaded),
                 Ok(Err(WriteError::NotYet(needs))) => return Err(ProposeError::NotYet { needs }),
                 Ok(Err(WriteError::Busy)) => {
-                    return Err(ProposeError::Unavailable("the leader has too much to do".into()));
+                    return Err(ProposeError::Unavailable("the leader is overloaded".into()));
                 }
                 Err(_) => return Err(ProposeError::Unavailable("the metadata node has stopped".into())),
             }
@@ -236,11 +230,10 @@ impl Proposer {
     }
 }
 
-/// The proposals that wait to be gathered.
 #[derive(Debug)]
 pub(crate) struct Queue(mpsc::Receiver<Waiting>);
 
-/// What gathering needs.
+/// The dependencies of [`run_batcher`].
 pub(crate) struct Gatherer {
     pub(crate) way: LeaderWay,
     pub(crate) config: Arc<NodeConfig>,
@@ -251,8 +244,8 @@ pub(crate) struct Gatherer {
 }
 
 impl Gatherer {
-    /// The term in which this node leads and has applied all that was committed before: before that it knows neither what
-    /// time it was, nor of which version entries are.
+    /// Waits until this leader has applied everything committed in earlier terms, and returns its term. Until then it
+    /// knows neither the last timestamp nor the state machine version.
     async fn knows_the_log(&self) -> Option<u64> {
         let known = *self.way.raft.leadership().borrow();
         if known.leader != Some(self.way.raft.id()) {
@@ -264,7 +257,7 @@ impl Gatherer {
     }
 }
 
-/// Gathers proposals until it is told to stop; then it takes no more, and waits for those that are under way.
+/// Batches proposals until shutdown, then closes the queue and waits for the entries in flight.
 pub(crate) async fn gather(Queue(mut queue): Queue, gatherer: Gatherer) {
     let way = gatherer.way.clone();
     let Gatherer { config, applied, clock, tasks, .. } = &gatherer;
@@ -288,9 +281,9 @@ pub(crate) async fn gather(Queue(mut queue): Queue, gatherer: Gatherer) {
         };
         let Some(first) = next else { break };
         let under_way = if way.lead() == Lead::Here { &writing } else { &forwarding };
-        // Waiting takes time in which the lead may change. An entry under way is answered then.
+        // Leadership may change during this wait. The entry in flight then completes with an error.
         let Some(permit) = leave(under_way, &stopping, way.deadline).await else {
-            tracing::warn!("the node is closed while an entry is under way: what waits behind it is not proposed");
+            tracing::warn!("shutting down with a log entry in flight; queued proposals are dropped");
             return;
         };
         let mut gathering = Gathering::default();
@@ -334,15 +327,16 @@ pub(crate) async fn gather(Queue(mut queue): Queue, gatherer: Gatherer) {
             Lead::Nobody => gathering.turn_away(),
         }
     }
-    // Without a majority nothing is answered before Raft ends, and who waits has a deadline of his own.
+    // Without a quorum the entry does not complete until Raft stops. Callers have their own timeouts.
     let all = writing.acquire_many(ENTRIES_UNDER_WAY_MAX);
     if tokio::time::timeout(way.deadline, all).await.is_err() {
-        tracing::warn!("the node is closed while an entry is under way: nobody knows what comes of it");
+        tracing::warn!("shutting down with a log entry in flight; its outcome is unknown");
     }
 }
 
-/// Leave to have one more under way. None where the node is closed and none was given for `patience`: a leader without a
-/// majority keeps its lead, and its entry is answered only when Raft ends, which waits for who asks here.
+/// Acquires an in-flight permit. Returns `None` if none becomes free within `timeout` after shutdown starts. This
+/// avoids a deadlock: without a quorum the entry in flight completes only when Raft stops, and Raft is stopped only
+/// after this task ends.
 async fn leave(
     under_way: &Arc<Semaphore>,
     stopping: &CancellationToken,
@@ -359,12 +353,11 @@ async fn leave(
     }
 }
 
-/// Whether an operation was refused because its session is over.
+/// Whether an operation was rejected because its session has ended.
 pub(crate) fn is_ended(outcome: &Outcome) -> bool {
     *outcome == Outcome::Refused(Refusal::SessionEnded)
 }
 
-/// The number of a request, together with what its session has been answered until now.
 fn request_id(session: &Session, number: u64) -> RequestId {
     RequestId { session: session.id(), number, lowest_unanswered: session.window().lowest_unanswered().min(number) }
 }

@@ -1,14 +1,13 @@
-//! Questions to the rows, as pure functions: what a gateway asks for on the way of a GET, a HEAD and a LIST.
+//! Read-only queries over the rows, used by the gateway for GET, HEAD and LIST.
 //!
-//! All take any [`RowSource`]: a view in production, a map in tests. All are bounded by a limit that the caller gives or
-//! by one of their own, and every answer is exact at the source's index.
+//! Every query takes a [`RowSource`], does a bounded amount of work, and is exact at the source's log index.
 //!
-//! - [`buckets`]: which there are, and what a name means
-//! - [`objects`]: one key, one version
-//! - [`listing`]: keys in order, with prefixes and delimiters; [`versions`]: the same with all versions
-//! - [`uploads`]: multipart uploads under way and their parts; [`parts`]: those of an object that was uploaded so
-//! - [`profiles`]: what storage classes mean
-//! - [`locate`]: where a version's bytes are
+//! - [`buckets`]: bucket lookup and listing
+//! - [`objects`]: version lookup
+//! - [`listing`] and [`versions`]: listing of keys and of all versions
+//! - [`uploads`]: multipart uploads in progress; [`parts`]: the parts of a completed object
+//! - [`profiles`]: storage classes
+//! - [`locate`]: the storage locations of a byte range
 
 mod buckets;
 mod cursor;

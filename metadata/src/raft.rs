@@ -1,11 +1,11 @@
-//! The one room that knows openraft. Its version is pinned, and none of its types leave this module.
+//! The only module that uses openraft. Its version is pinned, and none of its types are exposed outside this module.
 //!
 //! ```text
 //! entry -> Raft::write -> openraft -> LogStore -> operation log -> acknowledged -> committed
 //!                                                                                     |
-//!                outcomes <- reply, in the task that applied <- StateMachine <--------+
+//!                outcomes <- callback, in the applying task <- StateMachine <---------+
 //!
-//! openraft <- Raft::answer <- what other voters say        openraft -> Network -> what is said to them    (message)
+//! incoming RPCs -> handlers -> openraft -> Network -> outgoing RPCs          (both encoded by `message`)
 //! ```
 
 mod alone;
@@ -62,60 +62,58 @@ use runtime::Runtime;
 use state_machine::StateMachine;
 use type_config::{EncodedBatch, Reply, TypeConfig, Voter};
 
-/// How long a call with an offer of runs may take. Opening what has come and saying so in the log is part of the last one.
+/// Timeout of one snapshot offer. The final offer includes opening the runs and logging the checkpoint.
 const INSTALL_CALL_MS: u64 = 20_000;
 
-/// How long Raft may take to learn of the newest mark before it is asked again.
+/// How long to wait for Raft to pick up the latest checkpoint before triggering it again.
 const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Called once with what came of a write, in the task that applied it. Dropped uncalled when Raft stops: then nobody
-/// knows.
+/// Called once with the result of a write, in the applying task. If Raft stops, it is dropped without being called and
+/// the outcome is unknown.
 pub(crate) type WriteDone = Box<dyn FnOnce(Result<(LogIndex, Vec<Vec<Outcome>>), WriteError>) + Send>;
 
 /// Why a write has no outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WriteError {
-    /// Another voter leads, or none. With its number a request can be handed in again: it has one effect.
-    #[error("this voter does not lead")]
+    /// This voter is not the leader. A request can safely be retried with the same number.
+    #[error("this member is not the leader")]
     NotLeader,
-    /// The leader has too many proposals waiting. It did not take this one.
-    #[error("the leader has too much to do")]
+    /// Not accepted: the leader's queue is full.
+    #[error("the leader is overloaded")]
     Busy,
-    /// Some member does not know it: it needs this version of the function. The leader did not take it.
-    #[error("not all members know version {0} of the state machine")]
+    /// Not accepted: some member does not support this state machine version.
+    #[error("not all members support state machine version {0}")]
     NotYet(u8),
 }
 
-/// Why a read index could not be had.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReadIndexError {
-    /// Ask again when there is a leader.
-    #[error("this voter does not lead")]
+    /// Retry when there is a leader.
+    #[error("this member is not the leader")]
     NotLeader,
-    /// Too few voters answered in time.
+    /// A quorum did not respond in time.
     #[error("{0}")]
     Unavailable(String),
-    /// Raft has ended, and nothing will come of asking again.
+    /// Raft has stopped. Do not retry.
     #[error("raft has stopped")]
     Stopped,
 }
 
-/// Who leads.
+/// The leader and the size of the group, as far as this member knows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Leadership {
-    /// The leader, as far as this voter knows.
+    /// The leader's member id.
     pub(crate) leader: Option<u64>,
-    /// The node that it runs on.
+    /// The leader's node.
     pub(crate) node: Option<NodeId>,
-    /// In which term.
     pub(crate) term: u64,
-    /// How many members vote.
+    /// Number of voters.
     pub(crate) voters: usize,
-    /// How many members there are, voting or not.
+    /// Number of voters and learners.
     pub(crate) members: usize,
 }
 
-/// What Raft is built from.
+/// The arguments of [`Raft::start`].
 pub(crate) struct Parts<'a> {
     pub(crate) config: &'a NodeConfig,
     pub(crate) log: OpLog,
@@ -126,11 +124,11 @@ pub(crate) struct Parts<'a> {
     pub(crate) failure: Failure,
     pub(crate) entropy: &'a dyn Entropy,
     pub(crate) tasks: &'a Tasks,
-    /// Whether the log can only be read, and what this voter says to itself is kept in memory alone.
+    /// Whether the log is read-only, so that this voter's vote and entries are kept only in memory.
     pub(crate) forgetful: bool,
 }
 
-/// The Raft group, seen from this voter. Cheap to clone.
+/// This member's handle to the Raft group. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Raft {
     voter: Voter,
@@ -138,7 +136,7 @@ pub(crate) struct Raft {
     raft: openraft::Raft<TypeConfig, StateMachine>,
     leadership: Receiver<Leadership>,
     alone: Alone,
-    /// When a leader's message was taken last.
+    /// When a message from the leader was last accepted.
     leader_heard: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -148,20 +146,18 @@ impl std::fmt::Debug for Raft {
     }
 }
 
-/// Raft does not start.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RaftStartError {
-    /// What lies in the log cannot be used.
+    /// The Raft state in the log cannot be loaded.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// Raft refuses it.
     #[error("{0}")]
     Raft(String),
 }
 
 impl Raft {
-    /// Starts on what was found. Entries that are known to be committed are applied before this returns; the rest once
-    /// a leader is there.
+    /// Starts Raft from the recovered log. Entries known to be committed are applied before this returns, and the rest
+    /// once there is a leader.
     pub(crate) async fn start(parts: Parts<'_>) -> Result<Self, RaftStartError> {
         let Parts { config, log, recovered, applier, newest, installer, failure, entropy, tasks, forgetful } = parts;
         let (alone, foresight) = (Alone::default(), applier.foresight().clone());
@@ -169,7 +165,7 @@ impl Raft {
         let store = LogStore::open(log, recovered, failure.clone(), tasks.clone(), forgetful, watched).await?;
         let state_machine = StateMachine::new(applier, newest, installer, failure.clone());
         let raft_config = raft_config(config).map_err(|error| RaftStartError::Raft(error.to_string()))?;
-        // Every task that openraft starts inherits its randomness from here.
+        // Every task that openraft spawns derives its randomness from this seed.
         let seed = entropy.next_u64();
         let network = Network { id: config.voter, node: config.node, peers: config.peers.clone() };
         let start = openraft::Raft::new(config.voter, Arc::new(raft_config), network, store, state_machine);
@@ -189,7 +185,7 @@ impl Raft {
         Ok(started)
     }
 
-    /// A voter that is alone needs not wait to hear of others before it takes the lead.
+    /// A sole voter starts an election immediately instead of waiting for the election timeout.
     async fn elect_alone(&self) -> Result<(), String> {
         let voters = |state: &openraft::RaftState<TypeConfig>| -> Vec<u64> {
             state.membership_state.effective().voter_ids().collect()
@@ -201,12 +197,12 @@ impl Raft {
         Ok(())
     }
 
-    /// Whether a membership was ever written here.
+    /// Whether the log has ever held a membership.
     pub(crate) async fn is_initialized(&self) -> Result<bool, String> {
         self.raft.is_initialized().await.map_err(|error| error.to_string())
     }
 
-    /// Writes the first membership: this voter alone. Doing it again changes nothing.
+    /// Writes the initial membership, with this member as the only voter. Idempotent.
     pub(crate) async fn initialize(&self) -> Result<(), String> {
         match self.raft.initialize(BTreeMap::from([(self.id, self.voter)])).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
@@ -215,29 +211,29 @@ impl Raft {
         self.elect_alone().await
     }
 
-    /// Proposes an entry. `done` hears what came of it.
+    /// Proposes an entry and calls `done` with the result.
     pub(crate) async fn write(&self, entry: Bytes, done: WriteDone) {
         let reply = Reply(Box::new(move |result: ClientWriteResult<TypeConfig>| {
             done(match result {
                 Ok(response) => Ok((LogIndex(response.log_id.index), response.data.0)),
-                // Whether a discarded entry was committed by another leader is not known; neither is it needed, since
-                // a request that is handed in again has one effect.
+                // A discarded entry may or may not have been committed by another leader. That does not matter, because
+                // retries are deduplicated.
                 Err(ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_)) => {
                     Err(WriteError::NotLeader)
                 }
                 Err(error) => {
-                    tracing::error!(%error, "a batch was answered as only a change of members can be");
+                    tracing::error!(%error, "unexpected membership error for a batch entry");
                     Err(WriteError::NotLeader)
                 }
             });
         }));
         if let Err(error) = self.raft.client_write_ff(EncodedBatch(entry), Some(reply)).await {
-            // The reply was dropped with the message, so everyone who waits has heard that nothing is known.
-            tracing::debug!(%error, "an entry was proposed to a node that has stopped");
+            // The callback was dropped with the message, so the callers see an unknown outcome.
+            tracing::debug!(%error, "cannot propose an entry: raft has stopped");
         }
     }
 
-    /// An index that contains everything that was acknowledged before this was asked: ReadIndex. It may not be applied
+    /// Raft's ReadIndex: returns an index that covers every write acknowledged before this call. It may not be applied
     /// yet.
     pub(crate) async fn read_index(&self) -> Result<LogIndex, ReadIndexError> {
         match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
@@ -248,13 +244,13 @@ impl Raft {
         }
     }
 
-    /// Whether the rows here hold everything that was ever acknowledged or read, because nobody else has any.
+    /// Whether this is proven to be the only member, so that local reads are linearizable.
     pub(crate) fn decides_alone(&self) -> bool {
         self.alone.is_proven()
     }
 
-    /// Has `ask` find an index that holds everything that was acknowledged, and the rows here reach it. Where this voter
-    /// turns out to be the only member meanwhile, it [decides alone](Self::decides_alone) from here on.
+    /// Runs `catch_up`, which must obtain a read index and wait until it is applied. If this turns out to be the only
+    /// member, [`Self::is_sole_member`] is true from then on.
     pub(crate) async fn have_reached<T>(&self, ask: impl Future<Output = Option<T>>) -> Option<T> {
         let begun = self.alone.now();
         let reached = ask.await?;
@@ -271,29 +267,28 @@ impl Raft {
         Some(reached)
     }
 
-    /// Follows who leads.
+    /// Subscribes to leadership changes.
     pub(crate) fn leadership(&self) -> Receiver<Leadership> {
         self.leadership.clone()
     }
 
-    /// The id under which this node takes part.
     pub(crate) fn id(&self) -> u64 {
         self.id
     }
 
-    /// Whether this voter leads, as far as it knows.
+    /// Whether this member believes that it is the leader.
     pub(crate) fn leads(&self) -> bool {
         self.leadership.borrow().leader == Some(self.id)
     }
 
-    /// Raft learns of the newest mark, and then does without the log up to an index.
+    /// Makes Raft adopt the latest checkpoint as its snapshot, then purges the log up to a position.
     pub(crate) async fn purge(&self, up_to: Position) -> Result<(), String> {
         let trigger = self.raft.trigger();
         let mut snapshot = self.raft.watch_snapshot_progress();
         let enough = Some(type_config::LogId::from(up_to));
         loop {
             trigger.snapshot().await.map_err(|error| error.to_string())?;
-            // Raft passes over a request that comes while it makes an older one.
+            // Raft ignores the trigger while it is building an older snapshot.
             if let Ok(made) = tokio::time::timeout(SNAPSHOT_PATIENCE, snapshot.wait_until_ge(&enough)).await {
                 made.map_err(|error| error.to_string())?;
                 break;
@@ -302,17 +297,17 @@ impl Raft {
         trigger.purge_log(up_to.index).await.map_err(|error| error.to_string())
     }
 
-    /// The last entry of the log, as far as Raft has said.
+    /// The last log index, according to Raft's metrics.
     pub(crate) fn last_index(&self) -> Option<u64> {
         self.raft.data_metrics().borrow_watched().last_log.map(|id| id.index)
     }
 
-    /// The last entry that the log does without.
+    /// The last purged index.
     pub(crate) fn purged_index(&self) -> Option<u64> {
         self.raft.data_metrics().borrow_watched().purged.map(|id| id.index)
     }
 
-    /// Stops Raft. What it had queued in the log is still written.
+    /// Stops Raft. Records that it has already queued are still written.
     pub(crate) async fn shutdown(&self) -> Result<(), String> {
         self.raft.shutdown().await.map_err(|error| error.to_string())
     }
@@ -325,22 +320,23 @@ fn raft_config(config: &NodeConfig) -> Result<Config, openraft::ConfigError> {
         heartbeat_interval: timers.heartbeat_ms,
         election_timeout_min: timers.election_ms_min,
         election_timeout_max: timers.election_ms_max,
-        // The keeper of the runs decides when one is cut, and how much of the log stays as history behind it.
+        // The checkpointer decides when to flush and how much of the log to retain.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         enable_pre_vote: Some(true),
         // A voter that lost its log must never be caught up under its old id.
         allow_log_reversion: Some(false),
-        // Of one call: a member that fetches runs answers at once how far it is.
+        // This applies to each offer. A member that is still fetching runs responds immediately with its progress.
         install_snapshot_timeout: INSTALL_CALL_MS,
-        // A restarted leader is elected again: only the entry that a new leader commits shows what was committed before.
+        // A restarted leader must be elected again: only a new leader's first committed entry establishes what was
+        // committed before.
         enable_leader_restore: Some(false),
         ..Config::default()
     }
     .validate()
 }
 
-/// Tells who leads, and fails the node when Raft stops by itself.
+/// Publishes leadership changes, and fails the node if Raft stops unexpectedly.
 fn follow_leadership(
     raft: &openraft::Raft<TypeConfig, StateMachine>,
     failure: Failure,
@@ -369,7 +365,7 @@ fn follow_leadership(
                 biased;
                 () = stopping.cancelled() => return,
                 changed = metrics.changed() => if changed.is_err() {
-                    failure.fail(NodeFailure::Raft("its task has ended".into()));
+                    failure.fail(NodeFailure::Raft("its task exited unexpectedly".into()));
                     return;
                 },
             }

@@ -1,6 +1,6 @@
-//! Reading the log: what was asked for, by whom and when, as far back as the log is kept.
+//! Reads the retained log as an audit trail: which operations were proposed, by which principal, and when.
 //!
-//! Only what is applied is read: an entry that is not committed yet may still be replaced by another one.
+//! Only applied entries are returned, because an uncommitted entry may still be replaced.
 
 use cairn_core::{LogIndex, NodeId};
 use cairn_oplog::OpLogError;
@@ -10,63 +10,63 @@ use crate::node::MetadataNode;
 use crate::raft::{KeptEntry, Position, kept_entry};
 use crate::refusals::Refused;
 
-/// The most bytes of entries that are read at once. One entry is read whole, whatever it has.
+/// Maximum bytes of entries per page. A single larger entry is still returned in full.
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
-/// Some consecutive entries.
+/// A page of consecutive log entries.
 #[derive(Debug)]
 pub struct LogPage {
     /// The entries.
     pub entries: Vec<LogEntry>,
     /// Where the next page begins.
     pub next: LogIndex,
-    /// The first entry that the log has. What was before is in the rows, and nobody knows any more how it came there.
+    /// The first retained entry. Earlier entries have been purged.
     pub first: LogIndex,
     /// The last entry that is applied.
     pub applied: LogIndex,
 }
 
-/// One entry.
+/// A log entry.
 #[derive(Debug)]
 pub struct LogEntry {
-    /// Where it stands.
+    /// The entry's index.
     pub index: LogIndex,
     /// The term of the leader that wrote it.
     pub term: u64,
-    /// What it carries.
+    /// The payload of an entry.
     pub content: LogContent,
-    /// Which of its operations were refused; none where this node does not know any more: it remembers what it has applied
-    /// behind the run that it started from.
+    /// The rejected operations, or `None` if unknown. A node remembers them only for recent entries that it has applied
+    /// since startup.
     pub refused: Option<Refused>,
 }
 
-/// What an entry carries.
+/// The payload of an entry.
 #[derive(Debug)]
 pub enum LogContent {
-    /// Nothing: a new leader's first.
+    /// A new leader's first entry.
     Blank,
     /// Proposals.
     Batch(Batch),
-    /// Who takes part from here on: each member's id, its node, and whether it votes.
+    /// A new membership: each member's id, its node, and whether it votes.
     Members(Vec<(u64, NodeId, bool)>),
 }
 
 /// Why the log cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum LogReadError {
-    /// The log does not go back so far. Read from `first` on, and say that what is older is gone.
-    #[error("the log begins at index {first}: what is older is not kept")]
+    /// The requested entries have been purged. Continue from `first`, and report the gap.
+    #[error("the log starts at index {first}; older entries have been purged")]
     Gone {
-        /// The first entry that is there.
+        /// The first retained entry.
         first: LogIndex,
     },
-    /// The operation log fails. Another node has the same entries.
-    #[error("the operation log: {0}")]
+    /// The operation log cannot be read. Try another node.
+    #[error("cannot read the operation log: {0}")]
     Log(#[source] OpLogError),
-    /// An entry makes no sense to this release. Another release wrote it, or the log is damaged.
+    /// An entry cannot be decoded: another release wrote it, or the log is corrupt.
     #[error("entry {index}: {reason}")]
     Entry {
-        /// Where it stands.
+        /// The entry's index.
         index: LogIndex,
         /// What is wrong with it.
         reason: String,
@@ -74,7 +74,7 @@ pub enum LogReadError {
 }
 
 impl MetadataNode {
-    /// Some of the entries from an index on: at least one where there is one, and a MiB at most where there are several.
+    /// Reads a page of entries starting at `from`. Returns at least one if any exists, and at most 1 MiB if several.
     pub async fn read_log(&self, from: LogIndex) -> Result<LogPage, LogReadError> {
         let inner = &self.inner;
         let applied = self.readable(inner.applied.index());
@@ -87,7 +87,7 @@ impl MetadataNode {
         }
         let frames = match inner.log.read(from.0..applied.0 + 1, PAGE_BYTES_MAX).await {
             Ok(frames) => frames,
-            // It was purged while it was looked for.
+            // The entries were purged during the read.
             Err(OpLogError::NotThere { .. }) if self.log_begins() > from => {
                 return Err(LogReadError::Gone { first: self.log_begins() });
             }
@@ -97,7 +97,7 @@ impl MetadataNode {
             let index = page.next;
             let entry = |error: &dyn std::fmt::Display| LogReadError::Entry { index, reason: error.to_string() };
             let (Position { term, index: found }, kept) = kept_entry(&frame).map_err(|error| entry(&error))?;
-            assert_eq!(found, index.0, "an entry stands where it was written");
+            assert_eq!(found, index.0, "an entry's index must match its position in the log");
             let content = match kept {
                 KeptEntry::Blank => LogContent::Blank,
                 KeptEntry::Batch(bytes) => LogContent::Batch(Batch::decode(bytes).map_err(|error| entry(&error))?),
@@ -109,24 +109,24 @@ impl MetadataNode {
         Ok(page)
     }
 
-    /// The first entry that the log has.
+    /// The index of the first retained entry.
     pub fn log_begins(&self) -> LogIndex {
         let behind = self.inner.applied.index().0 + 1;
         LogIndex(self.inner.log.stats().first_index.unwrap_or(behind))
     }
 
-    /// The last entry that is applied and stands in the log. All that is applied does, but where the log can only be read: what a
-    /// lone voter says to itself there is applied and never written.
+    /// The last applied entry that is stored in the log. This differs from `applied` only in read-only mode, where a
+    /// sole voter applies entries that it never writes.
     fn readable(&self, applied: LogIndex) -> LogIndex {
         self.inner.log.stats().next_index.map_or(applied, |next| applied.min(LogIndex(next.saturating_sub(1))))
     }
 
-    /// Waits until an entry is applied here and can be read. Ends early, too, when the node fails: then nothing more will be.
+    /// Waits until an entry is applied and readable on this node, or the node fails.
     pub async fn until_applied(&self, index: LogIndex) {
         let mut applied = self.inner.applied.watch();
         tokio::select! {
             biased;
-            // An error says that the node has ended.
+            // An error means that the node has stopped.
             _ = applied.wait_for(|applied| self.readable(*applied) >= index) => {}
             _ = self.inner.failure.happened() => {}
         }

@@ -1,11 +1,11 @@
-//! Fetching the runs that a leader offers, and handing out pieces of our own.
+//! Snapshot transfer: fetches the runs that a leader offers, and serves pieces of this node's runs.
 //!
 //! ```text
-//! offer -> which runs are not here? -> piece after piece, in r copies -> synced, read back -> Raft installs the mark
+//! offer -> find the missing runs -> fetch piece by piece into r copies -> sync, verify -> Raft installs the checkpoint
 //! ```
-//! What has come is not fetched again: an attempt that failed is gone on with where it ended, and a run that came whole
-//! serves every later set that names it. From the first piece until the mark is installed nobody removes the files. Only a
-//! restart begins anew.
+//! Transfers are resumable: a failed attempt continues where it stopped, and a completed run is reused by any later
+//! snapshot that includes it. The files are protected from deletion from the first piece until the checkpoint is
+//! installed. Only a restart discards the progress.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,49 +22,47 @@ use crate::peers::{PeerCall, PeerError};
 use crate::raft::{Offer, OfferReply};
 use crate::wire::{Message, PAYLOAD_BYTES_MAX};
 
-/// How long one piece may take.
+/// Timeout for fetching one piece.
 const PIECE_DEADLINE: Duration = Duration::from_secs(10);
 
-/// How often a piece that did not come is asked for.
+/// Maximum number of attempts per piece.
 const PIECE_ATTEMPTS: u32 = 4;
 
-/// The question for a piece of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 struct PieceQuestion {
-    /// The member that is meant.
+    /// The target member.
     #[n(0)]
     to: u64,
-    /// Which run.
     #[n(1)]
     run: RunId,
-    /// The block that it begins with.
+    /// The first block of the piece.
     #[n(2)]
     block: u32,
-    /// How many bytes of blocks it has, some more or fewer.
+    /// The approximate size of the piece.
     #[n(3)]
     bytes: u32,
 }
 
 impl Message for PieceQuestion {
-    const WHAT: &'static str = "question for a piece of a run";
+    const WHAT: &'static str = "run piece request";
 }
 
-/// The answer; the payload is the piece.
+/// The payload is the piece.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 struct PieceAnswer {
-    /// Whether the run and the block are there.
+    /// Whether the sender has the run and the block.
     #[n(0)]
     found: bool,
-    /// Where the next piece begins; none behind the last.
+    /// The first block of the next piece, or `None` after the last.
     #[n(1)]
     next: Option<u32>,
-    /// blake3 of the piece: the run's own checksums can be looked at only when its end has come.
+    /// BLAKE3 of the piece. The run's own checksums can be verified only once its footer has arrived.
     #[n(2)]
     hash: ByteArray<32>,
 }
 
 impl Message for PieceAnswer {
-    const WHAT: &'static str = "piece of a run";
+    const WHAT: &'static str = "run piece response";
 }
 
 impl PieceAnswer {
@@ -72,35 +70,34 @@ impl PieceAnswer {
         Self { found: true, next, hash: (*blake3::hash(piece).as_bytes()).into() }
     }
 
-    /// What a sender says who does not have it.
     fn none() -> Self {
         Self { found: false, next: None, hash: [0; 32].into() }
     }
 
-    /// Reads an answer to a question for the piece that begins with `block`.
+    /// Decodes and verifies the response to a request for the piece starting at `block`.
     fn read(body: &Bytes, block: u32) -> Result<(Self, Bytes), PeerError> {
         let (answer, piece) = Self::from_body_with(body).map_err(refused)?;
         if answer.found && (Self::of(&piece, answer.next) != answer || answer.next.is_some_and(|next| next <= block)) {
-            return Err(PeerError::Refused("a piece that is not what its sender says".into()));
+            return Err(PeerError::Refused("the piece does not match its hash or position".into()));
         }
         Ok((answer, piece))
     }
 }
 
-/// What comes from a leader at the moment, or came last.
+/// The state of the current or most recent incoming transfer.
 #[derive(Debug, Default)]
 pub(crate) struct Receiver(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
     fetch: Option<Fetch>,
-    /// What has come until now, while no fetch is under way.
+    /// Progress saved between attempts.
     haul: Option<Haul>,
-    /// The directories, in the order in which they are chosen; none before the first fetch.
+    /// The directories in order of preference. Empty before the first transfer.
     directories: Vec<PathBuf>,
 }
 
-/// The runs of one offer.
+/// The transfer of one snapshot.
 #[derive(Debug)]
 struct Fetch {
     set: RunSet,
@@ -111,28 +108,28 @@ struct Fetch {
 #[derive(Debug)]
 enum Stage {
     UnderWay,
-    /// All of them are here, whole.
+    /// All runs have been fetched and verified.
     Here,
     Failed(String),
 }
 
-/// What has come.
+/// The data fetched so far.
 #[derive(Debug)]
 struct Haul {
     receiving: Arc<Receiving>,
     directories: Vec<PathBuf>,
-    /// Runs that have come whole.
+    /// Runs that are complete.
     whole: Vec<RunId>,
-    /// The run that was cut short.
+    /// The run whose transfer was interrupted.
     partial: Option<Partial>,
 }
 
-/// A run of which the beginning has come.
+/// A partially fetched run.
 #[derive(Debug)]
 struct Partial {
     name: RunRef,
     incoming: Incoming,
-    /// The block that the next piece begins with.
+    /// The first block of the next piece.
     next: u32,
 }
 
@@ -141,11 +138,12 @@ impl Receiver {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How many bytes have come, or why no more will; none when all is here. Begins a fetch where none is under way.
+    /// Returns the bytes fetched so far or the reason for a failure, and `None` when the transfer is complete. Starts a
+    /// transfer if none is running.
     fn progress(&self, node: &Arc<Node>, offer: &Offer, set: &RunSet) -> Option<Result<u64, String>> {
         let mut state = self.state();
         match &state.fetch {
-            // One at a time: two might write the same files.
+            // Run one transfer at a time: two might write the same files.
             Some(Fetch { bytes, stage: Stage::UnderWay, .. }) => return Some(Ok(*bytes)),
             Some(Fetch { set: fetched, stage: Stage::Here, .. }) if fetched == set => return None,
             Some(Fetch { set: fetched, stage: Stage::Failed(reason), .. }) if fetched == set => {
@@ -171,7 +169,7 @@ impl Receiver {
         Some(Ok(0))
     }
 
-    /// What was fetched is the rows now, or will never be needed.
+    /// Releases a completed transfer, which is now installed or obsolete.
     fn done(&self) {
         let mut state = self.state();
         if matches!(&state.fetch, Some(Fetch { stage: Stage::Here, .. })) {
@@ -180,7 +178,7 @@ impl Receiver {
         }
     }
 
-    /// A directory that failed is chosen last from now on.
+    /// Moves a failed directory to the end of the preference order.
     fn pass_over(&self, error: &FetchError) {
         let path = match error {
             FetchError::Rows(RowsError::Write { path, .. }) => path,
@@ -196,7 +194,7 @@ impl Receiver {
 }
 
 impl Haul {
-    /// What of an earlier attempt serves this one.
+    /// Reuses whatever an earlier attempt fetched that this snapshot needs.
     fn go_on(node: &Node, set: &RunSet, directories: Vec<PathBuf>, before: Option<Self>) -> Self {
         let (receiving, mut whole, mut partial) = (None, Vec::new(), None);
         let receiving = match before {
@@ -207,7 +205,7 @@ impl Haul {
                     partial = before.partial.filter(|partial| set.runs().contains(&partial.name));
                 }
                 whole.retain(|id| set.names(*id));
-                // Nobody else has it: the attempt that held it has ended.
+                // This is the only reference, because the earlier attempt has ended.
                 Arc::into_inner(before.receiving)
             }
         };
@@ -216,23 +214,22 @@ impl Haul {
     }
 }
 
-/// What a fetch ends with.
 #[derive(Debug, thiserror::Error)]
 enum FetchError {
     #[error(transparent)]
     Peer(#[from] PeerError),
-    #[error("the leader has run {0} no more")]
+    #[error("the leader no longer has run {0}")]
     Gone(RunId),
     #[error(transparent)]
     Rows(#[from] RowsError),
 }
 
-/// Answers a leader's offer: begins to fetch, says how far that is, or installs.
+/// Handles a snapshot offer: starts the transfer, reports its progress, or installs the snapshot.
 pub(crate) async fn answer_offer(node: &Arc<Node>, body: &Bytes) -> Result<Bytes, PeerError> {
     let offer = Offer::from_body(body).map_err(refused)?;
     node.raft.check_meant(offer.to)?;
     let (mark, set) = offer.read().map_err(refused)?;
-    // What is not ahead has nothing to fetch; Raft answers it.
+    // A snapshot that is not ahead of the local rows needs no transfer. Raft responds to it.
     if set.index() > node.rows.applied() {
         match node.receiver.progress(node, &offer, &set) {
             Some(Ok(bytes)) => return Ok(OfferReply::Fetching(bytes).to_body()),
@@ -253,7 +250,7 @@ async fn fetch_until_done(node: Arc<Node>, from: (u64, NodeId), set: RunSet, mut
         fetched = fetch(&node, from, &set, &mut haul) => match fetched {
             Ok(()) => Stage::Here,
             Err(error) => {
-                tracing::warn!(%error, index = %set.index(), "the leader's runs could not be fetched");
+                tracing::warn!(%error, index = %set.index(), "cannot fetch the metadata snapshot from the leader");
                 node.receiver.pass_over(&error);
                 Stage::Failed(error.to_string())
             }
@@ -297,7 +294,7 @@ async fn fetch(node: &Arc<Node>, from: (u64, NodeId), set: &RunSet, haul: &mut H
     Ok(())
 }
 
-/// Fetches what is left of a run. Where a piece does not come, what came before it is kept.
+/// Fetches the rest of a run. If a piece cannot be fetched, the progress is saved.
 async fn fetch_run(
     node: &Arc<Node>,
     (member, from): (u64, NodeId),
@@ -334,7 +331,7 @@ async fn fetch_run(
     }
     node.config.work.run(move || incoming.finish()).await?;
     haul.whole.push(name.id);
-    tracing::debug!(run = %name.id, bytes = name.file_bytes, "a run has come");
+    tracing::debug!(run = %name.id, bytes = name.file_bytes, "fetched a run");
     Ok(())
 }
 
@@ -342,12 +339,12 @@ async fn ask(node: &Arc<Node>, from: NodeId, question: PieceQuestion) -> Result<
     let mut attempt = 1;
     loop {
         let call = node.config.peers.call(from, PeerCall::Run, question.to_body(), PIECE_DEADLINE);
-        let late = || PeerError::Unreachable(format!("nothing within {PIECE_DEADLINE:?}"));
+        let late = || PeerError::Unreachable(format!("timed out after {PIECE_DEADLINE:?}"));
         let reply = tokio::time::timeout(PIECE_DEADLINE, call).await.unwrap_or_else(|_| Err(late()));
         match reply.and_then(|body| PieceAnswer::read(&body, question.block)) {
             Ok(answer) => return Ok(answer),
             Err(PeerError::Unreachable(reason)) if attempt < PIECE_ATTEMPTS => {
-                tracing::debug!(reason, attempt, "a piece of a run is asked for again");
+                tracing::debug!(reason, attempt, "cannot fetch a piece of a run; retrying");
                 attempt += 1;
             }
             Err(error) => return Err(error),
@@ -355,7 +352,7 @@ async fn ask(node: &Arc<Node>, from: NodeId, question: PieceQuestion) -> Result<
     }
 }
 
-/// Hands out a piece of a run.
+/// Serves a piece of a run.
 pub(crate) async fn answer_piece(node: &Arc<Node>, body: &Bytes) -> Result<Bytes, PeerError> {
     let question = PieceQuestion::from_body(body).map_err(refused)?;
     node.raft.check_meant(question.to)?;
@@ -366,7 +363,7 @@ pub(crate) async fn answer_piece(node: &Arc<Node>, body: &Bytes) -> Result<Bytes
         Ok(Some(piece)) => Ok(PieceAnswer::of(&piece.bytes, piece.next).to_body_with(&[piece.bytes])),
         Ok(None) => Ok(PieceAnswer::none().to_body()),
         Err(error) => {
-            tracing::error!(%error, run = %question.run, "a run cannot be sent");
+            tracing::error!(%error, run = %question.run, "cannot read a run for snapshot transfer");
             Err(refused(error))
         }
     }
@@ -381,7 +378,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn questions_for_pieces_and_their_answers_come_back_and_a_changed_piece_does_not() {
+    fn piece_messages_round_trip_and_detect_corruption() {
         let question = PieceQuestion { to: 7, run: RunId(9), block: 3, bytes: 512 };
         assert_eq!(PieceQuestion::from_body(&question.to_body()).unwrap(), question);
         let piece = Bytes::from_static(b"blocks");
@@ -394,7 +391,7 @@ mod tests {
             assert!(PieceAnswer::read(&body.slice(..body.len() - 1), 3).is_err());
         }
         let circle = PieceAnswer::of(&piece, Some(3)).to_body_with(&[piece]);
-        assert!(PieceAnswer::read(&circle, 3).is_err(), "a piece that leads nowhere");
+        assert!(PieceAnswer::read(&circle, 3).is_err(), "the next block must advance");
         assert!(!PieceAnswer::read(&PieceAnswer::none().to_body(), 3).unwrap().0.found);
     }
 }

@@ -1,5 +1,5 @@
-//! Which operations of the latest entries were refused. The log says what was asked for; what came of it is known where
-//! it was applied, and remembered for as long as there is room.
+//! Remembers which operations of recent entries were rejected. The log records only what was proposed, so outcomes are
+//! kept in a bounded in-memory history.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,16 +7,15 @@ use std::sync::Arc;
 use cairn_core::LogIndex;
 use cairn_state_machine::{Outcome, Refusal};
 
-/// How many refusals are remembered: some MiB of them at most, and far more than an hour's worth of an ordinary day.
+/// Maximum number of rejections retained: a few MiB, and normally far more than an hour's worth.
 const REFUSALS_MAX: usize = 65_536;
 
-/// The refused operations of one entry: its proposal, its place in that, and why.
+/// The rejected operations of one entry: the proposal's position, the operation's position within it, and the reason.
 pub type Refused = Arc<[(usize, usize, Refusal)]>;
 
-/// What is remembered.
 #[derive(Debug)]
 pub(crate) struct Refusals {
-    /// Of every entry from here on it is known.
+    /// The history is complete from this index on.
     known_from: LogIndex,
     entries: BTreeMap<LogIndex, Refused>,
     count: usize,
@@ -24,12 +23,11 @@ pub(crate) struct Refusals {
 }
 
 impl Refusals {
-    /// Nothing is known of the entries up to an index, which stand in runs.
+    /// Starts an empty history for the entries after `index`.
     pub(crate) fn behind(index: LogIndex) -> Self {
         Self { known_from: LogIndex(index.0 + 1), entries: BTreeMap::new(), count: 0, most: REFUSALS_MAX }
     }
 
-    /// Takes over what came of an entry.
     pub(crate) fn take(&mut self, index: LogIndex, outcomes: &[Vec<Outcome>]) {
         let refused: Vec<_> = (outcomes.iter().enumerate())
             .flat_map(|(proposal, outcomes)| {
@@ -46,13 +44,13 @@ impl Refusals {
         self.count += refused.len();
         self.entries.insert(index, refused.into());
         while self.count > self.most && self.entries.len() > 1 {
-            let (index, forgotten) = self.entries.pop_first().expect("there are several");
+            let (index, forgotten) = self.entries.pop_first().expect("the history has several entries");
             self.count -= forgotten.len();
             self.known_from = LogIndex(index.0 + 1);
         }
     }
 
-    /// What of an entry was refused; none where that is not known any more.
+    /// The rejected operations of an entry, or `None` if they are no longer known.
     pub(crate) fn of(&self, index: LogIndex) -> Option<Refused> {
         (index >= self.known_from).then(|| self.entries.get(&index).cloned().unwrap_or_default())
     }
@@ -68,9 +66,9 @@ mod tests {
     }
 
     #[test]
-    fn what_was_refused_is_remembered_for_as_long_as_there_is_room() {
+    fn oldest_rejections_are_evicted_at_capacity() {
         let mut refusals = Refusals { most: 5, ..Refusals::behind(LogIndex(10)) };
-        assert_eq!(refusals.of(LogIndex(10)), None, "it stands in runs");
+        assert_eq!(refusals.of(LogIndex(10)), None, "it predates the history");
         refusals.take(LogIndex(11), &outcomes(2));
         refusals.take(LogIndex(12), &outcomes(0));
         refusals.take(LogIndex(13), &outcomes(3));
@@ -82,7 +80,7 @@ mod tests {
         assert_eq!(refusals.of(LogIndex(12)).unwrap().len(), 0);
         assert_eq!(refusals.of(LogIndex(13)).unwrap().len(), 3);
         refusals.take(LogIndex(15), &outcomes(9));
-        assert_eq!(refusals.of(LogIndex(15)).unwrap().len(), 9, "the newest is kept, however much it is");
+        assert_eq!(refusals.of(LogIndex(15)).unwrap().len(), 9, "the newest entry is kept regardless of its size");
         assert_eq!(refusals.of(LogIndex(14)), None);
     }
 }

@@ -1,16 +1,16 @@
-//! The keeper of the runs: when a run is cut, what the log says about it, and what may be removed after that.
+//! The checkpointer: flushes the memtable, logs a checkpoint, and then deletes what the checkpoint makes obsolete.
 //!
 //! ```text
-//! freeze the overlay -> write the run on r drives, read it back -> mark in the log -> acknowledged
-//!                                                                                       |
-//!                       log in front of the history goes <- report to all <- old runs go +
+//! freeze the memtable -> write the run to r drives, verify it -> log the checkpoint -> acknowledged
+//!                                                                                          |
+//!                 report the index to the cluster <- purge the log <- delete old runs <----+
 //! ```
-//! Nothing is removed before the log has acknowledged the mark that replaces it, so a crash at any point leaves a mark
-//! whose runs and log are there. A run that no acknowledged mark names is a file without meaning; it goes with the next
-//! cleaning up.
+//! Nothing is deleted until the log has acknowledged the checkpoint that replaces it, so a crash at any point leaves a
+//! checkpoint whose runs and log entries exist. A run that no acknowledged checkpoint names is deleted by the next
+//! cleanup.
 //!
-//! Flushes (cuts) and compactions (merges) run in separate tasks, [`Keeper`] and [`Compactor`], which share a [`RunStore`].
-//! A flush waits for a compaction only when the set already has as many runs as a mark can name.
+//! Flushes and compactions run in separate tasks, [`Checkpointer`] and [`Compactor`], which share a [`RunStore`]. A
+//! flush waits for a compaction only when the set already has as many runs as a checkpoint can name.
 
 mod backoff;
 mod compactor;
@@ -34,19 +34,19 @@ use crate::view::RowsAt;
 pub(crate) use compactor::Compactor;
 pub(crate) use store::RunStore;
 
-/// How long the keeper waits before it tries again what failed: a full or failing drive does not change in a moment.
+/// Delay before retrying. A full or failing drive does not recover quickly.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// Why there is no new set of runs.
+/// Why a flush or compaction failed.
 #[derive(Debug, thiserror::Error)]
 enum KeepError {
-    /// Try again, with other directories in front.
+    /// Retry, preferring other directories.
     #[error(transparent)]
     Again(RowsError),
-    /// The rows cannot be believed any more: the node stops, and a start fills the overlay from the log.
+    /// The rows can no longer be trusted. The node stops, and the next startup rebuilds the memtable from the log.
     #[error(transparent)]
     Rows(RowsError),
-    /// The node is being closed, or has failed.
+    /// The node is shutting down or has failed.
     #[error("the node is stopping")]
     Closing,
 }
@@ -70,28 +70,27 @@ impl From<RowsError> for KeepError {
     }
 }
 
-/// What the keeper tells those who ask.
+/// Errors of background maintenance, for the node's status.
 #[derive(Debug, Default)]
 pub(crate) struct KeeperReport {
     last_error: Mutex<Option<String>>,
-    /// What reading back has found that no copy has.
+    /// Corruption that the scrubber found in every copy of a run.
     damage: Mutex<Option<String>>,
     failures: Mutex<MaintenanceFailures>,
 }
 
 impl KeeperReport {
-    /// What went wrong the last time, if it has not succeeded since.
+    /// The most recent error that has not been resolved.
     pub(crate) fn last_error(&self) -> Option<String> {
         let of = |error: &Mutex<Option<String>>| error.lock().unwrap_or_else(PoisonError::into_inner).clone();
         of(&self.damage).or_else(|| of(&self.last_error))
     }
 
-    /// What the last round of reading back has found that could not be mended.
+    /// Records the unrepairable corruption found by the last scrub, if any.
     pub(crate) fn set_damage(&self, damage: Option<String>) {
         *self.damage.lock().unwrap_or_else(PoisonError::into_inner) = damage;
     }
 
-    /// The failures of flushes and compactions, locked.
     pub(crate) fn failures(&self) -> MutexGuard<'_, MaintenanceFailures> {
         self.failures.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -106,13 +105,13 @@ pub(crate) struct Keeper {
     pub(crate) store: Arc<RunStore>,
     pub(crate) raft: Raft,
     pub(crate) proposer: Proposer,
-    /// What was applied when the overlay was frozen, until the run is there, and how often the rows had been replaced by
-    /// then: a leader's runs may take their place meanwhile.
+    /// The state of a frozen memtable whose flush failed, with the number of snapshots installed at that time. A later
+    /// snapshot makes it obsolete.
     pub(crate) frozen: Option<(u64, AppliedState)>,
 }
 
 impl Keeper {
-    /// Keeps the runs until the node is closed.
+    /// Runs until the node is closed.
     pub(crate) async fn run(mut self) {
         let store = self.store.clone();
         self.begin().await;
@@ -128,7 +127,7 @@ impl Keeper {
                 match result {
                     Ok(()) => break,
                     Err(KeepError::Again(error)) => {
-                        tracing::error!(%error, "no run could be cut; it will be tried again");
+                        tracing::error!(%error, "metadata flush failed; retrying. Check the free space and health of the metadata drives");
                         store.report.failures().flushes += 1;
                         if store.clean_up_after(&error).await.is_err() || self.wait(RETRY).await.is_err() {
                             return;
@@ -141,8 +140,8 @@ impl Keeper {
         }
     }
 
-    /// What a crash may have left undone: files that the newest mark does not name, copies that are missing, a run that
-    /// was not reported.
+    /// Finishes work that a crash may have interrupted: deletes unreferenced files, restores missing copies and reports
+    /// the last checkpoint.
     async fn begin(&mut self) {
         let store = self.store.clone();
         if store.remove_unused().await.is_err() {
@@ -156,11 +155,10 @@ impl Keeper {
         match reported {
             Ok(row) if row.is_none_or(behind) => self.say_run(LogIndex(last.index)).await,
             Ok(_) => {}
-            Err(error) => tracing::error!(%error, "it is not known which run was reported last"),
+            Err(error) => tracing::error!(%error, "cannot read the last reported checkpoint index"),
         }
     }
 
-    /// A new run, and what follows from it.
     async fn flush(&mut self) -> Result<(), KeepError> {
         let store = self.store.clone();
         let turn = store.take_turn().await?;
@@ -171,7 +169,7 @@ impl Keeper {
                 let rows = &store.rows;
                 let frozen = store.applied.cut(|state| rows.freeze().map(|at| at.map(|index| (index, state.clone()))));
                 let Some((index, state)) = frozen? else { return Ok(()) };
-                assert_eq!(state.last.map(|last| last.index), Some(index.0), "frozen where it was applied");
+                assert_eq!(state.last.map(|last| last.index), Some(index.0), "the memtable must be frozen at the applied index");
                 state
             }
         };
@@ -200,19 +198,19 @@ impl Keeper {
         if let Some(position) = up_to
             && let Err(reason) = self.raft.purge(position).await
         {
-            // Raft has stopped; the next start purges with its next run.
-            tracing::warn!(%reason, "the log was not cut");
+            // Raft has stopped. The first flush after a restart purges the log.
+            tracing::warn!(%reason, "cannot purge the operation log");
         }
     }
 
-    /// Tells everyone that this voter's rows stand in runs up to an index: garbage before it can go.
+    /// Reports that this member's rows are in runs up to `index`, which lets older garbage be collected.
     async fn say_run(&mut self, index: LogIndex) {
         let report = Operation::ReportRun { voter: self.store.config.voter, index };
         loop {
             match self.proposer.without_session(std::slice::from_ref(&report)).await {
                 Ok(_) => return,
                 Err(error) => {
-                    tracing::warn!(%error, %index, "a run could not be reported; it will be tried again");
+                    tracing::warn!(%error, %index, "cannot report the checkpoint index; retrying");
                     if self.wait(RETRY).await.is_err() {
                         return;
                     }

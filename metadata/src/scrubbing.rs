@@ -1,10 +1,7 @@
-//! Reads all runs back, over and over and slowly, and has copies that are not what was written replaced by sound ones.
+//! Periodically reads every copy of every run at a limited rate, and repairs corrupt copies from intact ones.
 //!
-//! ```text
-//! run after run -> every byte of every copy -> a bad copy? -> written anew from the others
-//!                                                |
-//!                 bad everywhere: alone, said and gone on; among others, the node stops, and takes its rows from them
-//! ```
+//! If all copies of a run are corrupt, a sole voter reports the error and continues. A voter in a larger group stops,
+//! so that it can be restored from the other members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,29 +17,27 @@ use crate::failure::Failure;
 use crate::raft::Raft;
 use crate::runs::KeeperReport;
 
-/// How long a start leaves the disks alone.
+/// Delay before the first scrub after startup.
 const FIRST_AFTER: Duration = Duration::from_secs(60);
 
-/// How much is read at a time.
+/// Bytes read per step.
 const STEP_BYTES: u64 = 1 << 20;
 
-/// How long the disks rest behind each step: some 50 MiB a second are read at most.
+/// Pause after each step, which limits the rate to about 50 MiB/s.
 const REST: Duration = Duration::from_millis(20);
 
-/// What reading back needs.
 pub(crate) struct Scrubber {
     pub(crate) config: Arc<NodeConfig>,
     pub(crate) rows: Rows,
     pub(crate) raft: Raft,
     pub(crate) failure: Failure,
     pub(crate) report: Arc<KeeperReport>,
-    /// Where runs should lie.
     pub(crate) places: Receiver<RunPlaces>,
     pub(crate) stopping: CancellationToken,
 }
 
 impl Scrubber {
-    /// Until the node is closed.
+    /// Runs until the node is closed or fails.
     pub(crate) async fn run(self) {
         let stopping = self.stopping.clone();
         tokio::select! {
@@ -67,7 +62,7 @@ impl Scrubber {
             if let Some(error) = unreadable
                 && self.raft.leadership().borrow().voters > 1
             {
-                // Others have the rows: better without this node for a while than with a hole in them.
+                // Other voters have the rows, so stopping this node is safer than serving with missing data.
                 let index = self.rows.applied().0;
                 self.failure.fail(NodeFailure::Rows { index, reason: error.to_string() });
             }
@@ -75,7 +70,7 @@ impl Scrubber {
         }
     }
 
-    /// Reads one run back and has it mended. An error says that it could not be.
+    /// Scrubs one run and repairs it if necessary. An error means that the repair failed.
     async fn scrub(&self, run: RunId) -> Result<(), RowsError> {
         let Some(mut scrub) = self.rows.begin_scrub(run) else { return Ok(()) };
         loop {
@@ -92,9 +87,9 @@ impl Scrubber {
                 Ok(true) => return Ok(()),
                 Ok(false) => tokio::time::sleep(REST).await,
                 Err(error) => {
-                    tracing::warn!(%run, %error, "a copy of a run is not what was written");
+                    tracing::warn!(%run, %error, "a copy of a metadata run is corrupt; repairing it");
                     let rows = self.rows.clone();
-                    // Where runs lie now: drives come and go while the node runs.
+                    // Use the current locations, since drives can be added and removed at runtime.
                     let RunPlaces { directories, copies } = self.places.borrow().clone();
                     let directories: Vec<_> = directories.into_iter().take(copies).collect();
                     self.config.work.run(move || rows.mend(run, &directories)).await?;

@@ -1,4 +1,4 @@
-//! What this process knows about one of its sessions: the numbers of its requests, and what it still writes and reads.
+//! The local state of a session: its request numbers, and its outstanding writes and views.
 
 pub(crate) mod marks;
 pub(crate) mod window;
@@ -11,7 +11,7 @@ use cairn_state_machine::rows::session::SessionKind;
 use marks::{Marks, Published};
 use window::Window;
 
-/// One session, shared by everything that was begun under it.
+/// A session, shared by its requests, tickets and views.
 #[derive(Debug)]
 pub(crate) struct Session {
     id: SessionId,
@@ -21,7 +21,7 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// A session that was registered at an index.
+    /// `registered` is the log index of the session's registration.
     pub(crate) fn new(id: SessionId, kind: SessionKind, registered: LogIndex) -> Arc<Self> {
         Arc::new(Self { id, kind, window: Window::default(), marks: Mutex::new(Marks::new(registered)) })
     }
@@ -34,28 +34,27 @@ impl Session {
         self.kind
     }
 
-    /// The numbers of its requests.
     pub(crate) fn window(&self) -> &Window {
         &self.window
     }
 
-    /// Its marks, locked. Held for moments only.
+    /// Locks the watermarks. Hold the guard only briefly.
     pub(crate) fn marks(&self) -> MutexGuard<'_, Marks> {
         self.marks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What it could publish at the moment. `applied` is asked for under the lock: a view that is opened later is
-    /// opened at that index or a later one.
+    /// The watermarks that could be published now. `applied` is called under the lock, so any view opened afterwards is
+    /// at that index or later.
     pub(crate) fn publishable(&self, applied: impl FnOnce() -> LogIndex) -> Published {
         let marks = self.marks();
         marks.publishable(applied())
     }
 }
 
-/// Leave to write: a name for an attempt, held for as long as it may still be committed.
+/// Identifies a write attempt and protects its chunks until it is committed.
 ///
-/// While it lives, the session publishes no `commits_from` above it, so chunks that carry its ids are not condemned. Drop
-/// it once the outcome of its commit is known, or when the attempt is given up.
+/// While the ticket exists, the session's write watermark cannot pass it, so chunks with its ids are not condemned as
+/// orphans. Drop it once the outcome of the commit is known or the attempt is abandoned.
 #[derive(Debug)]
 pub struct WriteTicket {
     session: Arc<Session>,
@@ -68,13 +67,13 @@ impl WriteTicket {
         Self { session, first }
     }
 
-    /// The name of the attempt.
+    /// The id of the attempt.
     pub fn id(&self) -> WriteId {
         WriteId { session: self.session.id, counter: self.first }
     }
 
-    /// A further name, never used before and covered by the same ticket: for a position that is placed anew, for the
-    /// next of several extents, for a manifest.
+    /// Allocates another unique id protected by this ticket: for a chunk placed on another drive, a further extent, or
+    /// a manifest.
     pub fn another(&self) -> WriteId {
         WriteId { session: self.session.id, counter: self.session.marks().next_counter() }
     }

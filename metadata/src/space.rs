@@ -52,8 +52,9 @@ pub(crate) const APPEND_OVERHEAD_BYTES: u64 = 8 * KIB;
 /// The longest delay of one append. Shorter than an election timeout, because Raft waits meanwhile.
 const DELAY_MAX: Duration = Duration::from_millis(500);
 
-/// The size of each drive's reserve, for rows of this size: the log's share, one flush of a small overlay, and three times the
-/// rows. That is for the runs themselves, the tombstones and garbage rows of deleting everything, and a compaction's output.
+/// The size of each drive's reserve, for rows of this size: the log's share, one flush of a small memtable, and three
+/// times the rows. That is for the runs themselves, the tombstones and garbage rows of deleting everything, and a
+/// compaction's output.
 fn reserve_bytes(row_bytes: u64) -> u64 {
     (LOG_SHARE_BYTES + 8 * MIB).saturating_add(row_bytes.saturating_mul(3)).next_multiple_of(STEP_BYTES)
 }
@@ -74,7 +75,7 @@ pub(crate) fn append_delay(log_bytes: u64, bytes: u64) -> Option<Duration> {
     Some(Duration::from_millis((bytes + APPEND_OVERHEAD_BYTES) / bytes_per_ms).min(DELAY_MAX))
 }
 
-/// What the monitor found last.
+/// The latest result of the space monitor.
 #[derive(Debug, Default)]
 pub(crate) struct SpaceState {
     /// Whether this node has too few drives with space.
@@ -103,13 +104,13 @@ impl SpaceState {
 /// One drive after its reserve was resized.
 #[derive(Debug, Clone, Copy)]
 struct Measured {
-    /// What the filesystem has free, less what the reserve lacks, plus what it has too much.
+    /// The filesystem's free space, adjusted for the difference between the reserve's actual and target size.
     spare_bytes: u64,
     low: bool,
 }
 
 fn measure(reserve: &Reserve, target: u64) -> std::io::Result<Measured> {
-    // The overlay grows and is flushed all the time. Where there is space, the reserve does not follow it down.
+    // The memtable grows and is flushed constantly. If there is enough space, do not shrink the reserve each time.
     let mut space = reserve.resize(target, target.saturating_mul(3))?;
     if space.available_bytes < LOW_BELOW_BYTES {
         space = reserve.resize(target, target)?;
@@ -210,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_oversized_reserve_shrinks_only_where_space_is_tight() {
+    fn oversized_reserve_shrinks_only_when_space_is_tight() {
         for (capacity_mib, expected_mib) in [(113, 44), (300, 44), (1024, 80)] {
             let disk = FaultyFiles::new(1, FaultPlan { capacity_bytes: capacity_mib * MIB, ..FaultPlan::default() });
             disk.create_dir_all(Path::new("/drive")).unwrap();

@@ -1,4 +1,4 @@
-//! What an operator wants to know about a voter.
+//! The status of a metadata node, for operators and metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,46 +8,46 @@ use cairn_core::LogIndex;
 use crate::error::NodeFailure;
 use crate::raft::MemberStatus;
 
-/// How a voter is doing at the moment.
+/// A point-in-time status of a metadata node.
 #[derive(Debug, Clone)]
 pub struct MetadataStatus {
-    /// The id under which it takes part.
+    /// This node's member id.
     pub voter: u64,
-    /// Who leads, as far as it knows.
+    /// The leader, if known.
     pub leader: Option<u64>,
-    /// In which term.
+    /// The current term.
     pub term: u64,
-    /// The last entry of its log.
+    /// The last index in the log.
     pub last_index: LogIndex,
-    /// The last entry that is in its rows.
+    /// The last applied index.
     pub applied_index: LogIndex,
-    /// Everything up to here is in runs that the log has acknowledged.
+    /// The index of the latest checkpoint.
     pub run_index: LogIndex,
-    /// The log begins behind this entry.
+    /// The last purged index.
     pub purged_index: LogIndex,
-    /// How the rows are kept.
+    /// Statistics of the LSM store.
     pub rows: cairn_lsm::RowsStats,
-    /// Who takes part, as far as it knows.
+    /// The members, as far as this node knows.
     pub members: Vec<MemberStatus>,
-    /// How long ago each other member answered this one last; nothing where this one does not lead.
+    /// The time since each other member last responded. Empty unless this node is the leader.
     pub heard: BTreeMap<u64, Duration>,
-    /// How long ago the leader was heard of; none where this member leads, or has heard of none since it started.
+    /// The time since the last message from the leader. `None` on the leader, or if none has arrived since startup.
     pub leader_heard: Option<Duration>,
-    /// How the log is kept: its copies and its drives.
+    /// Statistics of the operation log and its drives.
     pub log: cairn_oplog::Stats,
-    /// The version of the state machine's function that entries are of.
+    /// The state machine version in effect.
     pub function: u8,
-    /// How far the time that locks end by is behind the date.
+    /// How far the quorum-confirmed time, by which object locks expire, lags behind the date.
     pub unsure: Duration,
-    /// blake3 over all effects in order: voters at the same applied index have the same.
+    /// The state hash. Members at the same applied index must have the same value.
     pub effects_hash: [u8; 32],
-    /// Members whose rows were not those of this one at an entry that both have applied; none where this one does not lead.
+    /// Members whose state hash differs from this node's. Empty unless this node is the leader.
     pub astray: BTreeSet<u64>,
-    /// Why no run could be cut the last time, if it could not.
+    /// The unresolved error of the last flush or scrub, if any.
     pub run_error: Option<String>,
     /// Failed flushes and compactions.
     pub maintenance: MaintenanceFailures,
-    /// Why it has stopped, if it has.
+    /// Why the node has stopped, if it has.
     pub failure: Option<NodeFailure>,
 }
 
@@ -62,21 +62,21 @@ pub struct MaintenanceFailures {
     pub compaction_error: Option<String>,
 }
 
-/// What a member is to the others.
+/// A member's role in the Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Part {
-    /// It leads, as far as it knows.
+    /// It believes that it is the leader.
     Leads,
-    /// It votes.
+    /// A voter that is not the leader.
     Votes,
-    /// It is sent the log, and does not vote.
+    /// It receives the log but does not vote.
     Follows,
-    /// Its id is not among the members that it knows: it was never sent any, or takes part no more.
+    /// It is not in the membership that it knows: it has not received one yet, or has been removed.
     Outside,
 }
 
 impl MetadataStatus {
-    /// What this member is to the others.
+    /// This member's role.
     pub fn part(&self) -> Part {
         match self.members.iter().find(|member| member.member == self.voter) {
             None => Part::Outside,
@@ -86,7 +86,7 @@ impl MetadataStatus {
         }
     }
 
-    /// How many entries of the log a member lacks, as far as the leader knows; none on any other, and where nothing is known.
+    /// The number of entries by which a member lags. `None` if unknown or if this node is not the leader.
     pub fn lag(&self, member: u64) -> Option<u64> {
         let status = self.members.iter().find(|status| status.member == member)?;
         Some(self.last_index.0.saturating_sub(status.matched?.0))

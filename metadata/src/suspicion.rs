@@ -1,5 +1,6 @@
-//! A note beside the runs that rows were found unreadable. The process that finds it out ends; the next one reads all rows
-//! before it believes any, and so says at its start what is wrong, to whoever can give it others.
+//! A marker file that records that rows were unreadable. The process that detects the corruption exits. The next one
+//! sees the marker and verifies all rows at startup, so it fails at a point where the caller can restore them from
+//! another member.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,10 +8,9 @@ use std::sync::Arc;
 
 use cairn_journal::files::Files;
 
-/// The note's name. It is no run's, so cleaning up leaves it alone.
+/// The marker's file name. It is not a valid run name, so cleanup ignores it.
 const FILE: &str = "unreadable";
 
-/// The note.
 #[derive(Debug, Clone)]
 pub(crate) struct Suspicion {
     files: Arc<dyn Files>,
@@ -18,12 +18,12 @@ pub(crate) struct Suspicion {
 }
 
 impl Suspicion {
-    /// In all of these directories, of which any may fail.
+    /// The marker is written to every directory, since any of them may fail.
     pub(crate) fn new(files: Arc<dyn Files>, directories: Vec<PathBuf>) -> Self {
         Self { files, directories }
     }
 
-    /// Whether it was left by a process before this one.
+    /// Whether an earlier process left the marker.
     pub(crate) fn is_there(&self) -> bool {
         let here = |directory: &PathBuf| {
             self.files.list(directory).is_ok_and(|entries| entries.iter().any(|entry| entry.name == FILE))
@@ -31,7 +31,7 @@ impl Suspicion {
         self.directories.iter().any(here)
     }
 
-    /// Leaves it. Where that fails the next start believes its rows, and finds out once more.
+    /// Writes the marker. If that fails, the next process trusts its rows until it hits the corruption again.
     pub(crate) fn leave(&self) {
         self.everywhere(&|directory| {
             self.files.create(&directory.join(FILE))?;
@@ -39,7 +39,7 @@ impl Suspicion {
         });
     }
 
-    /// Takes it away: all rows were read.
+    /// Removes the marker after all rows were verified.
     pub(crate) fn lift(&self) {
         self.everywhere(&|directory| {
             self.files.remove(&directory.join(FILE))?;
@@ -52,7 +52,7 @@ impl Suspicion {
             match change(directory) {
                 Ok(()) => {}
                 Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) => {}
-                Err(error) => tracing::warn!(directory = %directory.display(), %error, "a note about rows"),
+                Err(error) => tracing::warn!(directory = %directory.display(), %error, "cannot update the metadata corruption marker"),
             }
         }
     }

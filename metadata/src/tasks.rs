@@ -1,4 +1,4 @@
-//! The tasks of a node, in one place: everything that runs on its own is started here and waited for here.
+//! Spawns and tracks all background tasks of a node, so that shutdown can wait for them.
 
 use std::future::Future;
 
@@ -15,27 +15,27 @@ pub(crate) struct Tasks {
 }
 
 impl Tasks {
-    /// No tasks yet. Inside a tokio runtime, which is where they will run.
+    /// Must be called inside the tokio runtime on which the tasks will run.
     pub(crate) fn new() -> Self {
         Self { runtime: Handle::current(), tracker: TaskTracker::new(), stopping: CancellationToken::new() }
     }
 
-    /// Starts a task, from any thread. It ends by itself when [`Self::stopping`] is cancelled.
+    /// Spawns a task from any thread. The task must exit when [`Self::stopping`] is cancelled.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tracker.spawn_on(task, &self.runtime);
     }
 
-    /// Cancelled when the node is being closed.
+    /// A token that is cancelled at shutdown.
     pub(crate) fn stopping(&self) -> CancellationToken {
         self.stopping.clone()
     }
 
-    /// Whether it is being closed. Every view asks this, and to clone the token takes its lock twice.
+    /// Every read checks this, and cloning the token would take its lock twice.
     pub(crate) fn are_stopping(&self) -> bool {
         self.stopping.is_cancelled()
     }
 
-    /// Tells all tasks to end, and waits until they have.
+    /// Cancels all tasks and waits for them to exit.
     pub(crate) async fn stop(&self) {
         self.stopping.cancel();
         self.tracker.close();

@@ -1,4 +1,5 @@
-//! The whole voter over faulty files: real operation log, real rows, simulated disk and time, everything from a seed.
+//! Deterministic simulation tests of the whole metadata node: the real log and LSM store on a simulated disk, network
+//! and clock.
 
 mod changes;
 mod chaos;

@@ -1,5 +1,5 @@
-//! Rows at one index, for whoever reads. A view of a client holds its session's `reads_from` back: as long as it lives,
-//! no chunk is deleted that it may still name (invariant 7).
+//! A consistent view of the rows at one log index. A view holds back its session's read watermark, so no chunk that it
+//! references is deleted while it exists (invariant 7).
 
 use core::ops::ControlFlow;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::familiar::Familiar;
 use crate::node::Inner as Node;
 use crate::session::Session;
 
-/// The rows at one index. Cloning it is cheap, and keeps the same index.
+/// The rows at one log index. Clones are cheap and share the index.
 #[derive(Debug, Clone)]
 pub struct View {
     inner: Arc<Inner>,
@@ -26,8 +26,8 @@ struct Inner {
 }
 
 impl View {
-    /// Opens a view at the applied index, and registers it with a session in the same moment: under the lock under which
-    /// the session decides what to publish, so that nothing is published above a view that is about to be opened.
+    /// Opens a view at the applied index and registers it with a session. Both happen under the watermark lock, so the
+    /// session cannot publish a watermark above a view that is being opened.
     pub(crate) fn open(node: &Node, session: &Arc<Session>) -> Self {
         let mut marks = session.marks();
         let rows = RowsAt(node.rows.view());
@@ -39,13 +39,13 @@ impl View {
         Self { inner: Arc::new(Inner { rows, familiar, registration }) }
     }
 
-    /// The last entry of the log that it contains.
+    /// The last log index that the view includes.
     pub fn index(&self) -> LogIndex {
         self.inner.registration.index
     }
 
-    /// Since which index drives, nodes and profiles are as they are here: what was made of them by a view that said the same is
-    /// still true. None where they have changed since this one was opened.
+    /// The index at which drives, nodes or profiles last changed. Data derived from another view with the same value is
+    /// still valid. `None` if they have changed since this view was opened.
     pub fn layout_since(&self) -> Option<LogIndex> {
         self.inner.familiar.layout_since(self.index())
     }
@@ -70,7 +70,7 @@ impl RowSource for View {
     }
 }
 
-/// That a session reads at an index.
+/// Holds back a session's read watermark until dropped.
 #[derive(Debug)]
 struct Registration {
     session: Arc<Session>,
@@ -83,7 +83,7 @@ impl Drop for Registration {
     }
 }
 
-/// The rows at one index, as the state machine reads them.
+/// Adapts an LSM view to the state machine's [`RowSource`].
 #[derive(Debug)]
 pub(crate) struct RowsAt(pub(crate) cairn_lsm::View);
 
@@ -106,7 +106,7 @@ impl RowSource for RowsAt {
     }
 }
 
-/// Keeps its place in each run and in the overlay, so that a short leap looks nothing up anew.
+/// Keeps its position in each run and in the memtable, so that a short seek needs no new lookup.
 struct RowsWalk(cairn_lsm::Cursor);
 
 impl Walk for RowsWalk {

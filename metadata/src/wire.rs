@@ -1,10 +1,10 @@
-//! How messages between nodes become bytes. Described in `docs/formats/raft-wire.md`.
+//! The framing of messages between metadata nodes. Specified in `docs/formats/raft-wire.md`.
 //!
 //! ```text
-//! version (1) | length of the head (4) | head: CBOR with numbered fields | payload: what the head says
+//! version (1) | header length (4) | header: CBOR with numbered fields | payload, described by the header
 //! ```
-//! The payload is what is large and encoded already: entries as the log keeps them, operations as they will stand in an
-//! entry, a piece of a run. It is cut out of the body, not copied.
+//! The payload holds large data that is already encoded: log entries, operations, or a piece of a run. Decoding slices
+//! it from the body without copying.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use minicbor::{Decode, Encode};
@@ -12,70 +12,69 @@ use minicbor::{Decode, Encode};
 /// The version that this release writes, and the newest that it reads.
 const VERSION: u8 = 1;
 
-/// The most bytes of one body or reply.
+/// Maximum size of a request or response body.
 pub const BODY_BYTES_MAX: usize = 8 << 20;
 
-/// The most bytes of what goes into one body by choice, so that with its head it stays below [`BODY_BYTES_MAX`].
+/// Target limit for a payload, which keeps the whole body below [`BODY_BYTES_MAX`].
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 4 << 20;
 
-/// What stands before the head.
+/// The version byte and the header length.
 const FRAME_BYTES: usize = 5;
 
-/// Bytes from another node that this one does not act on.
+/// A message from another node cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WireError {
-    /// A newer release sent it: start that release here, too.
-    #[error("a {what} of wire version {found}, this release reads up to {VERSION}")]
+    /// A newer release sent it. Upgrade this node.
+    #[error("{what} has wire version {found}, but this release reads only up to {VERSION}; upgrade this node")]
     Newer {
-        /// What was read.
+        /// The kind of message.
         what: &'static str,
         /// The version found.
         found: u8,
     },
-    /// Not what a node of this cluster sends. It is refused, and nothing happens.
-    #[error("a {what} that makes no sense: {reason}")]
+    /// The message is invalid and is rejected without any effect.
+    #[error("malformed {what}: {reason}")]
     Malformed {
-        /// What was read.
+        /// The kind of message.
         what: &'static str,
         /// What is wrong with it.
         reason: String,
     },
 }
 
-/// The head of a message.
+/// A message header.
 pub(crate) trait Message: Encode<()> + for<'b> Decode<'b, ()> {
-    /// What a person calls it.
+    /// The name used in error messages.
     const WHAT: &'static str;
 
-    /// A complaint about bytes that are no such message.
     fn malformed(reason: impl ToString) -> WireError {
         WireError::Malformed { what: Self::WHAT, reason: reason.to_string() }
     }
 
-    /// A message without a payload.
+    /// Encodes a message without a payload.
     fn to_body(&self) -> Bytes {
         self.to_body_with(&[])
     }
 
-    /// A message with its payload.
+    /// Encodes a message with a payload.
     fn to_body_with(&self, payload: &[Bytes]) -> Bytes {
-        let head = minicbor::to_vec(self).expect("a vector takes every byte");
+        let head = minicbor::to_vec(self).expect("writing to a Vec cannot fail");
         let length: usize = payload.iter().map(Bytes::len).sum();
         let mut body = BytesMut::with_capacity(FRAME_BYTES + head.len() + length);
         body.put_u8(VERSION);
-        body.put_u32(u32::try_from(head.len()).expect("heads are bounded"));
+        body.put_u32(u32::try_from(head.len()).expect("header sizes are bounded"));
         body.put_slice(&head);
         payload.iter().for_each(|piece| body.put_slice(piece));
         body.freeze()
     }
 
-    /// Reads a message that has no payload.
+    /// Decodes a message that has no payload.
     fn from_body(body: &Bytes) -> Result<Self, WireError> {
         let (head, payload) = Self::from_body_with(body)?;
-        if payload.is_empty() { Ok(head) } else { Err(Self::malformed("bytes behind its end")) }
+        if payload.is_empty() { Ok(head) } else { Err(Self::malformed("trailing bytes")) }
     }
 
-    /// Reads a message and what follows it. Whether that is what the head says is the caller's to check.
+    /// Decodes a message and returns its payload, which the caller must validate.
     fn from_body_with(body: &Bytes) -> Result<(Self, Bytes), WireError> {
         if body.len() > BODY_BYTES_MAX {
             return Err(Self::malformed(format!("{} bytes", body.len())));
@@ -87,19 +86,19 @@ pub(crate) trait Message: Encode<()> + for<'b> Decode<'b, ()> {
             Some(&found) => return Err(WireError::Newer { what: Self::WHAT, found }),
         }
         let length = body.get(1..FRAME_BYTES).and_then(|bytes| bytes.try_into().ok()).map(u32::from_be_bytes);
-        let length = length.ok_or_else(|| Self::malformed("cut short"))? as usize;
+        let length = length.ok_or_else(|| Self::malformed("truncated"))? as usize;
         let end = FRAME_BYTES + length;
-        let head = body.get(FRAME_BYTES..end).ok_or_else(|| Self::malformed("cut short"))?;
+        let head = body.get(FRAME_BYTES..end).ok_or_else(|| Self::malformed("truncated"))?;
         let mut decoder = minicbor::Decoder::new(head);
         let message: Self = decoder.decode().map_err(Self::malformed)?;
         if decoder.position() != head.len() {
-            return Err(Self::malformed("bytes behind its head"));
+            return Err(Self::malformed("trailing bytes in the header"));
         }
         Ok((message, body.slice(end..)))
     }
 }
 
-/// Cuts a payload into pieces of these lengths, which must be all of it.
+/// Splits a payload into pieces of the given lengths, which must cover it exactly.
 pub(crate) fn cut<M: Message>(
     payload: &Bytes,
     lengths: impl IntoIterator<Item = u32>,
@@ -109,7 +108,7 @@ pub(crate) fn cut<M: Message>(
     for length in lengths {
         let end = at + length as usize;
         if end > payload.len() {
-            return Err(M::malformed("its payload is cut short"));
+            return Err(M::malformed("truncated payload"));
         }
         pieces.push(payload.slice(at..end));
         at = end;

@@ -1,7 +1,7 @@
-//! What a drive costs: small puts in a crowd and alone, hot point reads with verification, large reads.
+//! Benchmarks of one drive: single and concurrent puts, cached point reads with verification, and large reads.
 //!
-//! The directory is made below `CAIRN_BENCH_DIR`, or the system's temporary directory: name a real disk, a file in memory
-//! syncs for nothing.
+//! The drive is created in `CAIRN_BENCH_DIR`, or the system's temporary directory. Use a real disk, because syncs on
+//! tmpfs cost nothing.
 
 use std::hint::black_box;
 use std::os::unix::fs::FileExt as _;
@@ -72,7 +72,7 @@ fn gets(c: &mut Criterion) {
     let runtime = Runtime::new().expect("a runtime");
     let _inside = runtime.enter();
     let (_dir, drive) = drive();
-    // Position 0 in small blocks, as objects that share a stripe have them; position 1 in those of large objects.
+    // Position 0 uses the small blocks of packed objects, and position 1 the blocks of large objects.
     let blocks = [4096, 65_536];
     runtime.block_on(async {
         for counter in 0..CHUNKS {
@@ -109,13 +109,13 @@ fn gets(c: &mut Criterion) {
     });
 }
 
-/// What this thread has used of a processor. Where a machine is shared, this is what is the same twice.
+/// CPU time used by this thread, which is reproducible even on a shared machine.
 fn cpu() -> Duration {
-    let stat = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux says what a thread has used");
+    let stat = std::fs::read_to_string("/proc/thread-self/schedstat").expect("/proc/thread-self/schedstat is readable");
     Duration::from_nanos(stat.split(' ').next().and_then(|nanos| nanos.parse().ok()).expect("nanoseconds"))
 }
 
-/// The least that one of many calls took of a processor, over some batches.
+/// The lowest CPU time per call over several batches.
 fn least(mut call: impl FnMut()) -> Duration {
     const BATCHES: u32 = 15;
     let mut calls = 1;
@@ -135,7 +135,7 @@ fn least(mut call: impl FnMut()) -> Duration {
     (0..BATCHES).map(batch).min().expect("there are some batches")
 }
 
-/// The aims for reads, in time of one core, each beside the bare read and hash that it cannot do without.
+/// Compares the CPU time of reads with their targets and with a raw read and hash.
 fn per_core(_: &mut Criterion) {
     const CHUNKS: u64 = 32;
     const LENGTH: u32 = 1 << 20;
@@ -151,7 +151,7 @@ fn per_core(_: &mut Criterion) {
         }
     });
     let bare = dir.path().join("bare");
-    std::fs::write(&bare, vec![42; CHUNKS as usize * LENGTH as usize]).expect("the disk has room");
+    std::fs::write(&bare, vec![42; CHUNKS as usize * LENGTH as usize]).expect("the disk has free space");
     let bare = std::fs::File::open(bare).expect("just written");
     let mut turn = 0u64;
     let mut next = |length: u32| {

@@ -1,7 +1,7 @@
-//! The two chunk indexes with a million chunks: time of an insert and of a look-up, time of a start, memory and disk.
+//! Compares the two chunk indexes at a million chunks: insert and lookup time, startup time, memory and disk usage.
 //!
-//! No criterion here: what is measured is a growing structure, once, not a repeated call. Run one of them at a time
-//! (`cargo bench --bench index -- memory`, `-- sled`), so that what one has freed does not hide what the other takes.
+//! This measures a growing structure once, so it does not use criterion. Run one index at a time (`cargo bench --bench
+//! index -- memory` or `-- sled`), so that memory freed by one does not hide the usage of the other.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ const CHUNKS: u64 = 1_000_000;
 const CACHE_BYTES: u64 = 8 << 20;
 
 fn name(counter: u64) -> ChunkName {
-    // A new session after every hundred thousand writes, its id anywhere; two of three stripes have their chunk elsewhere.
+    // A new random session every 100,000 writes. One stripe in three has a chunk on this drive.
     let session = SessionId((counter / 100_000 + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15));
     let write = WriteId { session, counter: counter * 3 };
     ChunkName { stripe: StripeId(write), position: (counter % 6) as u8, write }
@@ -25,7 +25,7 @@ fn place(counter: u64) -> Place {
 }
 
 fn resident_bytes() -> i64 {
-    let statm = std::fs::read_to_string("/proc/self/statm").expect("Linux says how much memory is used");
+    let statm = std::fs::read_to_string("/proc/self/statm").expect("/proc/self/statm is readable");
     statm.split(' ').nth(1).and_then(|pages| pages.parse::<i64>().ok()).expect("a number of pages") * 4096
 }
 
@@ -73,7 +73,7 @@ fn sled(dir: &Path) {
     println!("  on disk: {} MiB", disk >> 20);
     timed("open again", || drop(open()));
     let index = open();
-    timed("compare all with the journal's", || {
+    timed("reconcile with the journal", || {
         (0..CHUNKS).for_each(|i| assert_eq!(index.get(&name(i)).expect("asked"), Some(place(i))));
     });
 }

@@ -1,8 +1,8 @@
-//! What a whole drive costs: building its index anew from footers, the memory for it, and the disk that deleted chunks leave.
+//! Measures the time and memory to rebuild a drive's index from segment footers, and disk usage after deletes.
 //!
-//! No criterion here: what is measured is a growing structure, once, not a repeated call. `cargo bench --bench whole --
-//! rebuild` or `-- space` runs one of the two. The index is built of 100,000 chunks, or of a million with `CAIRN_LONG=1`
-//! (4 GiB on the disk that `CAIRN_BENCH_DIR` names).
+//! This measures a growing structure once, so it does not use criterion. Select one part with `cargo bench --bench
+//! whole -- rebuild` or `-- space`. The index has 100,000 chunks, or a million with `CAIRN_LONG=1` (4 GiB in
+//! `CAIRN_BENCH_DIR`).
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::runtime::Runtime;
 
-/// What the process is told that only opens a drive.
+/// The argument that makes the child process only open the drive.
 const OPENS: &str = "opens-alone";
 
 fn home() -> tempfile::TempDir {
@@ -48,11 +48,11 @@ fn open(path: &Path, options: &DriveOptions) -> Arc<Drive> {
 }
 
 fn resident_bytes() -> u64 {
-    let statm = std::fs::read_to_string("/proc/self/statm").expect("Linux says how much memory is used");
+    let statm = std::fs::read_to_string("/proc/self/statm").expect("/proc/self/statm is readable");
     statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).expect("a number of pages") * 4096
 }
 
-/// What the filesystem has given to everything below a directory.
+/// The disk space allocated to everything below a directory.
 fn disk_bytes(path: &Path) -> u64 {
     std::fs::read_dir(path)
         .expect("a directory")
@@ -83,14 +83,14 @@ fn rebuild(runtime: &Runtime) {
         }
         drive.close().await.expect("closed");
     });
-    // In a process of its own, which has nothing of what the writing left in the allocator.
+    // Use a new process, so that memory retained by the allocator during the writes is not counted.
     let this = std::env::current_exe().expect("this program");
     let ended = Command::new(this).arg(OPENS).arg(&path).arg(chunks.to_string()).status().expect("it starts");
     assert!(ended.success(), "{ended}");
 }
 
 fn opens(runtime: &Runtime, path: &Path, chunks: u64) {
-    // What heads are remembered would hide what the index takes.
+    // Disable the head cache, so that only the index is measured.
     let options = DriveOptions { head_cache_bytes: 0, ..DriveOptions::default() };
     let start = Instant::now();
     let drive = runtime.block_on(async { open(path, &options) });
@@ -129,13 +129,13 @@ fn space(runtime: &Runtime) {
             let (accounts, given) = (drive.stats().accounts, disk_bytes(&path.join("chunks")));
             let ratio = |bytes: u64| bytes as f64 / (there.len() as u64 * MIB) as f64;
             println!(
-                "1 GiB of chunks, a random half deleted, round {round}: {} MiB on disk, {:.3} times what lives (aim: under \
-                 1.1); without what is set aside for the next chunks {:.3}",
+                "1 GiB of chunks, a random half deleted, round {round}: {} MiB on disk, {:.3} times the live \
+                 data (target: under 1.1); {:.3} without preallocated space",
                 given / MIB,
                 ratio(given),
                 ratio(given - accounts.free_bytes),
             );
-            assert!(given.abs_diff(accounts.allocated_bytes()) <= MIB, "the books are the filesystem's: {accounts:?}");
+            assert!(given.abs_diff(accounts.allocated_bytes()) <= MIB, "space accounting matches the file system: {accounts:?}");
         }
     });
 }

@@ -12,7 +12,7 @@ use crate::drive_dir::DirError;
 /// chunks leave; a filesystem of 256 MiB has this much after its own overhead.
 pub const DRIVE_BYTES_MIN: u64 = 200 * MIB;
 
-/// What must be free for a new drive: the metadata reserve, the first log segment, and the headroom.
+/// The free space required for a new drive: the metadata reserve, the first log segment and the headroom.
 pub const FREE_BYTES_MIN: u64 = 128 * MIB;
 
 /// Refuses a directory that is to become a drive if its filesystem is too small or too full. Changes nothing. An existing drive

@@ -1,4 +1,4 @@
-//! How far a drive is to be trusted: faults counted, and the one-way step to read-only.
+//! Counts a drive's errors and makes the drive read-only when it can no longer be trusted.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,29 +9,28 @@ use cairn_core::{ChunkName, DriveId};
 /// The number of damaged chunks whose names are kept so that each is counted once.
 const DAMAGED_NAMES_MAX: usize = 4096;
 
-/// A drive's faults since it was opened.
+/// The error state of a drive since it was opened.
 #[derive(Debug)]
 pub(crate) struct Condition {
     drive: DriveId,
     errors: AtomicU64,
     faults: Mutex<Faults>,
     faults_max: u64,
-    /// Set once: a drive that failed a write has shown that its word is not good, and only opening it again, which
-    /// reads what the device really has, makes it one that can be asked.
+    /// The reason why the drive is read-only. It is never cleared: after a failed write the device's contents are
+    /// unknown until recovery has read them again.
     read_only: OnceLock<Arc<str>>,
 }
 
-/// What the device failed at, but for writes.
+/// Errors other than failed writes.
 #[derive(Debug, Default)]
 struct Faults {
-    /// Chunks that it did not read or give back. Each counts once, however many ask for it before it is rebuilt elsewhere. No
-    /// more of them than it takes to refuse writes.
+    /// Chunks that could not be read or deleted. Each counts once, however often it is requested before it is repaired.
+    /// At most `faults_max` are kept.
     chunks: BTreeSet<ChunkName>,
-    /// Failures that are no chunk's.
+    /// Errors that concern no particular chunk.
     others: u64,
-    /// Chunks that were read back and found damaged.
+    /// Chunks that failed verification, kept to avoid counting them twice.
     damaged: BTreeSet<ChunkName>,
-    /// How many were found in all.
     damaged_count: u64,
 }
 
@@ -40,28 +39,27 @@ impl Condition {
         Self { drive, errors: AtomicU64::new(0), faults: Mutex::default(), faults_max, read_only: OnceLock::new() }
     }
 
-    /// Whether writes are taken, and if not, why.
+    /// Returns the reason if the drive is read-only.
     pub(crate) fn writable(&self) -> Result<(), Arc<str>> {
         self.read_only.get().map_or(Ok(()), |why| Err(why.clone()))
     }
 
-    /// Reads and writes that failed.
     pub(crate) fn errors(&self) -> u64 {
         self.errors.load(Ordering::Relaxed)
     }
 
-    /// The device failed a read or a punch, of a chunk if it was one's. Every disk has a bad place some day; many are a
-    /// dying drive, and nothing more should be entrusted to it.
+    /// Records a failed read or hole punch. A few bad sectors are normal, but many indicate a failing drive, which is
+    /// then made read-only.
     pub(crate) fn fault(&self, chunk: Option<ChunkName>, error: &(dyn std::error::Error + 'static)) {
         self.errors.fetch_add(1, Ordering::Relaxed);
         let failed = self.count(chunk);
-        tracing::warn!(drive = %self.drive, failed, error, "the device failed");
+        tracing::warn!(drive = %self.drive, failed, error, "drive I/O error");
         if failed >= self.faults_max {
-            self.refuse_writes(format!("it failed in {failed} places, in the last one with: {error}"));
+            self.refuse_writes(format!("I/O errors in {failed} locations, most recently: {error}"));
         }
     }
 
-    /// In how many places the device has failed, this one included.
+    /// Records a fault and returns the number of distinct faults.
     fn count(&self, chunk: Option<ChunkName>) -> u64 {
         let mut faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
         match chunk {
@@ -85,21 +83,20 @@ impl Condition {
         }
     }
 
-    /// How many chunks were found damaged.
     pub(crate) fn damaged(&self) -> u64 {
         self.faults.lock().unwrap_or_else(PoisonError::into_inner).damaged_count
     }
 
-    /// A write or a sync failed, or the index did: nothing more is taken.
+    /// Records a failed write, sync or index operation, which makes the drive read-only.
     pub(crate) fn write_failed(&self, error: &(dyn std::error::Error + 'static)) {
         self.errors.fetch_add(1, Ordering::Relaxed);
         self.refuse_writes(error.to_string());
     }
 
     fn refuse_writes(&self, why: String) {
-        // The first reason stands; whatever fails after it is most likely its consequence.
+        // Keep the first reason. Later errors are probably its consequences.
         if self.read_only.set(Arc::from(why.as_str())).is_ok() {
-            tracing::error!(drive = %self.drive, why, "the drive is read-only from now on");
+            tracing::error!(drive = %self.drive, why, "the drive is now read-only; check the disk, then restart the node or replace the drive");
         }
     }
 }

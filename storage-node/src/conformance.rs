@@ -1,7 +1,7 @@
-//! What every chunk store must do, near or far. One suite: whoever implements [`ChunkStore`] runs [`all`] over its own.
+//! The conformance suite that every [`ChunkStore`] implementation must pass; see [`all`].
 //!
-//! The functions panic where a store is wrong; each takes a store that holds nothing yet. They draw nothing and wait for
-//! nothing but the store, so they run in a simulation as well as on a disk.
+//! Each check takes an empty store and panics on a violation. The checks use no randomness and no timers, so they also
+//! run in simulation.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use cairn_core::{
 use futures::FutureExt as _;
 use futures::future::join_all;
 
-/// Runs the whole suite, each part on a fresh store.
+/// Runs every check on a new store.
 pub async fn all<Make, Made>(make: Make)
 where
     Make: Fn() -> Made,
@@ -33,13 +33,13 @@ where
     a_caller_that_leaves_breaks_nothing(&*make().await).await;
 }
 
-/// The name of a first attempt: position `position` of the stripe that `counter` names.
+/// The name of the first write of chunk `position` in stripe `counter`.
 pub fn name(counter: u64, position: u8) -> ChunkName {
     let write = WriteId { session: SessionId(0xC0FFEE), counter };
     ChunkName { stripe: StripeId(write), position, write }
 }
 
-/// Bytes that differ from place to place and from chunk to chunk.
+/// Pseudorandom content derived from the chunk name.
 pub fn bytes(name: &ChunkName, length: usize) -> Bytes {
     let mut content = vec![0; length];
     let mut hasher = blake3::Hasher::new();
@@ -48,16 +48,16 @@ pub fn bytes(name: &ChunkName, length: usize) -> Bytes {
     Bytes::from(content)
 }
 
-/// A whole chunk of [`bytes`], with blocks of 4 KiB, in a stripe of 4+2.
+/// A chunk of a 4+2 stripe with the content of [`bytes`] and 4 KiB blocks.
 pub fn record(name: ChunkName, length: usize) -> ChunkRecord {
     record_with(name, length, 4096)
 }
 
-/// As [`record`], with blocks of another size.
+/// Like [`record`], with a given block size.
 pub fn record_with(name: ChunkName, length: usize, block_bytes: u32) -> ChunkRecord {
     let geometry = Geometry::new(4, 2).expect("4+2 is a geometry");
     let body = bytes(&name, length);
-    // In two parts that end inside a block, as a stripe's writer may hand them over.
+    // Split the body within a block, as the stripe writer may.
     let body = vec![body.slice(..length / 3), body.slice(length / 3..)];
     ChunkRecord { head: Arc::new(ChunkHead::seal(name, geometry, block_bytes, WallTime(77), &body)), body }
 }
@@ -67,7 +67,7 @@ async fn put(store: &dyn ChunkStore, record: &ChunkRecord) {
     store.put(record.clone()).await.unwrap_or_else(|error| panic!("{name} was not stored: {error}"));
 }
 
-/// Asserts that a chunk reads back equal, whole and from the device.
+/// Asserts that a chunk reads back intact, both with `get` and from the device.
 pub async fn assert_holds(store: &dyn ChunkStore, record: &ChunkRecord) {
     let (name, length) = (*record.head.name(), record.head.length());
     let slice = store.get(name, 0..length).await.unwrap_or_else(|error| panic!("{name} cannot be read: {error}"));
@@ -78,7 +78,7 @@ pub async fn assert_holds(store: &dyn ChunkStore, record: &ChunkRecord) {
     assert_eq!(head, record.head, "{name}: the head as the device has it");
 }
 
-/// Lengths around the blocks' ends, ranges around them too, blocks of both sizes, and heads.
+/// Covers lengths and ranges around block boundaries, for both block sizes.
 pub async fn reads_give_what_was_put(store: &dyn ChunkStore) {
     let lengths = [0, 1, 64, 4095, 4096, 4097, 8192, 20_000, 65_536, 1_000_001, 3 << 20];
     for (counter, length) in lengths.into_iter().enumerate() {
@@ -114,7 +114,7 @@ fn assert_not_found<T: std::fmt::Debug>(answer: Result<T, ChunkError>, name: Chu
     }
 }
 
-/// Two callers delete the same chunks from both ends, each with an offer of the rest. More is written than a short segment holds.
+/// Two callers batch-delete the same chunks from opposite ends. The data spans more than one small segment.
 pub async fn only_what_is_doomed_goes_with_a_chunk(store: &dyn ChunkStore) {
     let records: Vec<_> = (0..90).map(|counter| record(name(counter, 0), 100_000)).collect();
     for record in &records {
@@ -123,11 +123,11 @@ pub async fn only_what_is_doomed_goes_with_a_chunk(store: &dyn ChunkStore) {
     let delete_all = async |mut doomed: Vec<ChunkName>| {
         while let Some(next) = doomed.pop() {
             let others = store.delete_around(next, doomed.clone()).await.unwrap_or_else(|error| panic!("{error}"));
-            assert!(others.iter().all(|other| doomed.contains(other)), "{others:?} were not all offered");
+            assert!(others.iter().all(|other| doomed.contains(other)), "{others:?} were not all candidates");
             doomed.retain(|name| !others.contains(name));
         }
     };
-    // Some of them were never there.
+    // Some of these never existed.
     let doomed = (0..95u64).filter(|counter| !counter.is_multiple_of(10)).map(|counter| name(counter, 0));
     join_all([delete_all(doomed.clone().collect()), delete_all(doomed.rev().collect())]).await;
     assert_eq!(listed(store, None, 100).await.len(), 9);
@@ -136,7 +136,7 @@ pub async fn only_what_is_doomed_goes_with_a_chunk(store: &dyn ChunkStore) {
     }
 }
 
-/// Before it was put, after it was deleted, and beside its neighbours; and it may come again.
+/// A chunk is not found before its put or after its delete, and its name can be reused.
 pub async fn missing_chunks_are_said_to_be_missing(store: &dyn ChunkStore) {
     let here = record(name(1, 0), 10_000);
     for round in 0..2 {
@@ -153,7 +153,7 @@ pub async fn missing_chunks_are_said_to_be_missing(store: &dyn ChunkStore) {
     assert_eq!(listed(store, None, 10).await, []);
 }
 
-/// Whoever asks knows the length, so this is a chunk that is not what its stripe's row says.
+/// The caller knows the chunk's length from the stripe's row, so a range past the end is reported as damage.
 pub async fn a_range_behind_the_end_is_refused(store: &dyn ChunkStore) {
     let here = record(name(1, 0), 5000);
     put(store, &here).await;
@@ -169,7 +169,7 @@ pub async fn a_range_behind_the_end_is_refused(store: &dyn ChunkStore) {
     assert_holds(store, &here).await;
 }
 
-/// A retry after a lost answer.
+/// A retry after a lost response.
 pub async fn putting_again_changes_nothing(store: &dyn ChunkStore) {
     let here = record(name(1, 0), 5000);
     put(store, &here).await;
@@ -181,18 +181,18 @@ pub async fn putting_again_changes_nothing(store: &dyn ChunkStore) {
     assert_holds(store, &here).await;
 }
 
-/// A retry that overtakes the first attempt.
+/// Retries that race with the first attempt.
 pub async fn equal_puts_at_once_store_one_chunk(store: &dyn ChunkStore) {
     let here = record(name(1, 0), 5000);
     for answer in join_all((0..8).map(|_| store.put(here.clone()))).await {
-        answer.unwrap_or_else(|error| panic!("a put of eight equal ones: {error}"));
+        answer.unwrap_or_else(|error| panic!("one of eight identical puts failed: {error}"));
     }
     assert_eq!(listed(store, None, 10).await.len(), 1);
     assert_eq!(store.health().chunks, 1);
     assert_holds(store, &here).await;
 }
 
-/// Invariant 5: two attempts at one position are two chunks, and a delete names one of them.
+/// Invariant 5: two writes of one stripe position are separate chunks, and a delete affects only one.
 pub async fn attempts_live_side_by_side(store: &dyn ChunkStore) {
     let first = record(name(1, 3), 6000);
     let again = ChunkName { write: WriteId { session: SessionId(9), counter: 5 }, ..name(1, 3) };
@@ -208,7 +208,7 @@ pub async fn attempts_live_side_by_side(store: &dyn ChunkStore) {
 
 async fn listed(store: &dyn ChunkStore, after: Option<ChunkName>, limit: usize) -> Vec<ChunkStat> {
     let page = store.list(after, limit).await.unwrap_or_else(|error| panic!("a page of the listing: {error}"));
-    assert!(page.len() <= limit, "a page is no longer than was asked for");
+    assert!(page.len() <= limit, "the page exceeds the limit");
     page
 }
 
@@ -223,7 +223,7 @@ async fn listed_in_pages(store: &dyn ChunkStore, limit: usize) -> Vec<ChunkStat>
     }
 }
 
-/// In order of names, whatever order they came in; pages join without a seam.
+/// Chunks are listed in name order, without gaps or duplicates between pages.
 pub async fn a_listing_is_ordered_and_paged(store: &dyn ChunkStore) {
     let mut names: Vec<ChunkName> = (0..40).map(|i| name((i * 17) % 40, (i % 6) as u8)).collect();
     for name in &names {
@@ -242,13 +242,13 @@ pub async fn a_listing_is_ordered_and_paged(store: &dyn ChunkStore) {
         let found = store.digest(after, until).await.unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(found, expected.finish(), "of {from}..{to}");
     }
-    // What a page begins behind need not be there any more.
+    // The cursor may be a chunk that no longer exists.
     assert!(store.delete(names[5]).await.unwrap_or_else(|error| panic!("{error}")));
     assert_eq!(listed(store, Some(names[5]), 1).await[0].name, names[6]);
     assert_eq!(listed(store, Some(names[39]), 10).await, []);
 }
 
-/// Health, listing and what was put agree, through puts and deletes.
+/// The health report and the listing agree after puts and deletes.
 pub async fn the_books_balance(store: &dyn ChunkStore) {
     let check = async |chunks: u64, bytes_min: u64| {
         let (health, stats) = (store.health(), listed_in_pages(store, 100).await);
@@ -277,7 +277,7 @@ pub async fn the_books_balance(store: &dyn ChunkStore) {
     assert_eq!(store.health().live_bytes, 0);
 }
 
-/// Many at once, of all sizes: everything that was acknowledged is there.
+/// Runs many operations of different sizes concurrently.
 pub async fn a_crowd_is_served(store: &dyn ChunkStore) {
     let records: Vec<ChunkRecord> = (0..200).map(|i| record(name(i, (i % 6) as u8), (i * i) as usize)).collect();
     join_all(records.iter().map(|record| put(store, record))).await;
@@ -289,12 +289,12 @@ pub async fn a_crowd_is_served(store: &dyn ChunkStore) {
     assert_eq!(listed_in_pages(store, 30).await.len(), 100);
 }
 
-/// A put whose caller goes away may or may not have happened. Either way the name is usable, and stands there once.
+/// A cancelled put may or may not take effect. In both cases a retry stores the chunk exactly once.
 pub async fn a_caller_that_leaves_breaks_nothing(store: &dyn ChunkStore) {
     let records: Vec<ChunkRecord> = (0..20).map(|i| record(name(i, 0), 3000)).collect();
     for record in &records {
         let mut left = store.put(record.clone());
-        // Polled once, so that it is under way, and dropped.
+        // Poll once to start the put, then drop it.
         drop((&mut left).now_or_never());
         drop(left);
         put(store, record).await;

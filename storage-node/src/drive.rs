@@ -1,13 +1,13 @@
-//! One drive: chunks in a journal, found by an index, their heads remembered.
+//! [`Drive`]: a chunk store made of a journal, an index and a cache of chunk heads.
 //!
 //! ```text
-//! put     name locked -> room in the queue -> journal (written, synced) -> index -> heads -> acknowledged
-//! get     heads or index -> page cache, inline; or a reading thread -> blocks, unverified: the reader verifies
-//! delete  name locked -> out of index -> out of heads -> punched out of the journal
+//! put     lock name -> reserve queue space -> journal (write, sync) -> index -> head cache -> acknowledge
+//! get     head cache or index -> page cache inline, or a blocking thread -> unverified blocks (the reader verifies)
+//! delete  lock name -> remove from index -> remove from head cache -> punch a hole in the journal
 //! ```
 //!
-//! What was begun is finished: from the queue on, a put or a delete belongs to a task of its own, so that a caller that
-//! goes away leaves no durable record that the index does not know.
+//! Once queued, a put or delete runs in its own task. A cancelled caller therefore cannot leave a durable record that
+//! is missing from the index.
 
 mod delete;
 mod read;
@@ -39,25 +39,25 @@ use crate::scrub::ScrubProgress;
 use crate::stats::{DriveStats, Load, Tempo};
 use streams::Streams;
 
-/// Who writes the journal below `chunks/`.
+/// The owner tag of the journal in `chunks/`.
 pub const CHUNK_JOURNAL_OWNER: OwnerKind = OwnerKind(*b"chunks\0\0");
 
-/// Segments that one drive keeps open for reading: several drives, their logs and a thousand clients share a process,
-/// and many systems give it 1,024 descriptors.
+/// The most open segment files per drive. Several drives, their logs and many clients share one process, which often
+/// has a limit of 1,024 descriptors.
 const OPEN_SEGMENTS_MAX: usize = 64;
 
-/// An open drive. It serves until it is dropped or closed; its directory stays locked as long.
+/// An open drive. Its directory stays locked until it is dropped.
 pub struct Drive {
     core: Arc<Core>,
     report: OpenReport,
 }
 
-/// What a drive's tasks and reading threads share.
+/// State shared with the drive's tasks and blocking threads.
 struct Core {
     id: DriveId,
     dir: Arc<DriveDir>,
     journal: JournalHandle,
-    /// What chunks leave free on the filesystem.
+    /// The space that chunks must leave free in the file system.
     headroom_bytes: u64,
     index: Box<dyn ChunkIndex>,
     heads: HeadCache,
@@ -65,23 +65,24 @@ struct Core {
     names: NameLocks,
     condition: Condition,
     ledger: Mutex<Ledger>,
-    /// Grows with each delete, after the index entry is gone and before anything else is. A reader that sees it grow
-    /// asks the index again, and so neither takes a punched record for damage nor remembers the head of a deleted chunk.
+    /// Incremented by each delete, after the index entry is removed and before anything else. A reader that sees a
+    /// change checks the index again, so that it neither reports a punched record as damaged nor caches the head of a
+    /// deleted chunk.
     deletes: AtomicU64,
     shell: Shell,
     reads: Line,
     reads_max: usize,
-    /// In blocks of records that are queued or being written.
+    /// Limits the journal blocks that are queued or being written.
     room: Line,
     room_blocks: u32,
     clock: Arc<dyn Clock>,
     tempo: Tempo,
     scrub: Arc<Mutex<ScrubProgress>>,
-    /// At how many bytes a second somebody wants everything read back now; none before anybody did.
+    /// The rate in bytes per second of the most recently requested manual scrub.
     scrub_calls: watch::Sender<Option<u64>>,
 }
 
-/// What the index holds, kept in step with it.
+/// Totals over the index, updated with it.
 #[derive(Debug, Clone, Copy)]
 struct Ledger {
     chunks: u64,
@@ -89,8 +90,8 @@ struct Ledger {
 }
 
 impl Drive {
-    /// Opens a drive whose directory was locked and found to be ours. Blocks: reads the journal's footers, scans what
-    /// was not sealed, and brings the index into agreement. Call it inside a tokio runtime.
+    /// Opens the drive in a locked, validated directory. Blocks while it reads the segment footers, scans unsealed
+    /// segments and reconciles the index. Must be called within a tokio runtime.
     pub fn open(
         dir: Arc<DriveDir>,
         options: &DriveOptions,
@@ -109,7 +110,7 @@ impl Drive {
             ..Options::new(CHUNK_JOURNAL_OWNER, clock, entropy)
         };
         let headroom_bytes = journal_options.reserve_bytes;
-        // An index on disk needs space even for deletes.
+        // An on-disk index needs free space even for deletes, so use memory if the disk is nearly full.
         let index = if space.available_bytes < headroom_bytes / 2 { IndexKind::Memory } else { options.index };
         let Agreed { journal, index, chunks, live_bytes, report } = reconcile::open(&dir, index, &journal_options)?;
         let journal = JournalHandle::start(journal, options.shell, &format!("drive-{id}"), options.queue_bytes)
@@ -140,12 +141,11 @@ impl Drive {
         Ok(Arc::new(Self { core: Arc::new(core), report }))
     }
 
-    /// What was found when it was opened.
+    /// The result of recovery when the drive was opened.
     pub fn report(&self) -> &OpenReport {
         &self.report
     }
 
-    /// Its directory, which stays locked as long as this drive lives.
     pub fn dir(&self) -> &Arc<DriveDir> {
         &self.core.dir
     }
@@ -156,7 +156,6 @@ impl Drive {
         self.core.condition.damaged().max(scrub.damaged)
     }
 
-    /// What it can say about itself, in figures.
     pub fn stats(&self) -> DriveStats {
         let core = &*self.core;
         let scrub = *core.scrub.lock().unwrap_or_else(PoisonError::into_inner);
@@ -176,8 +175,8 @@ impl Drive {
         }
     }
 
-    /// Has the scrub of this drive begin a new pass now, at so many bytes a second, whatever it is at. The passes behind it
-    /// go by the schedule again. Nothing happens where none runs.
+    /// Starts a new scrub pass immediately at the given rate, abandoning any pass in progress. Later passes follow the
+    /// schedule. Has no effect if no scrubber is running.
     pub fn scrub_now(&self, bytes_per_second: u64) {
         self.core.scrub_calls.send_replace(Some(bytes_per_second.max(1)));
     }
@@ -186,7 +185,7 @@ impl Drive {
         self.core.scrub_calls.subscribe()
     }
 
-    /// Where a scrub of this drive says how far it is.
+    /// The slot in which the scrubber publishes its progress.
     pub(crate) fn scrub_progress(&self) -> Arc<Mutex<ScrubProgress>> {
         self.core.scrub.clone()
     }
@@ -201,19 +200,18 @@ impl Drive {
         stored.map_err(|error| self.core.unavailable(error.to_string()))
     }
 
-    /// Makes deletes durable that were not yet, so that a crash does not bring back what they named. Puts are durable
-    /// from the moment they were acknowledged.
+    /// Makes completed deletes durable. Puts are already durable when they are acknowledged.
     pub async fn sync(&self) -> Result<(), ChunkError> {
         self.core.journal.sync().await.map_err(|error| self.core.write_error(&error))
     }
 
-    /// Whether its files are still where they were put: a directory that vanished is synced without an error, and read from
-    /// files that have no name any more. Takes nothing more where they are not. Says whether it is worth looking again.
+    /// Checks that the drive's files still exist, and makes the drive read-only if not. Reads and syncs of deleted
+    /// files succeed, so nothing else would detect this. Returns whether further checks are useful.
     pub async fn look_after(&self) -> bool {
         let Err(error) = self.core.journal.check().await else { return true };
         match &*error {
             JournalError::Closed => {
-                // Politely, or because the writer failed: then the drive is read-only from now on.
+                // If the journal closed because its writer failed, this makes the drive read-only.
                 drop(self.core.write_error(&error));
                 false
             }
@@ -221,13 +219,13 @@ impl Drive {
                 self.core.condition.write_failed(&*error);
                 false
             }
-            // Whatever else is wrong is met by those who write and read.
+            // Reads and writes will detect any other problem.
             _ => true,
         }
     }
 
-    /// Finishes what is queued and marks the journal as closed, so that the next start has nothing to scan. Reads go
-    /// on; every write from here on is `Unavailable`.
+    /// Finishes queued writes and closes the journal, so that the next open needs no scan. Reads continue to work;
+    /// writes return `Unavailable`.
     pub async fn close(&self) -> Result<(), ChunkError> {
         self.core.journal.close().await.map_err(|error| self.core.write_error(&error))
     }
@@ -242,7 +240,7 @@ impl Core {
         self.index.get(name).map_err(|error| self.index_error(&error))
     }
 
-    /// An index that failed is not asked to hold anything more; the next start builds another.
+    /// An index failure makes the drive read-only. The index is rebuilt at the next open.
     fn index_error(&self, error: &IndexError) -> ChunkError {
         self.condition.write_failed(error);
         self.unavailable(error.to_string())
@@ -256,7 +254,7 @@ impl Core {
         ChunkError::Damaged { chunk, drive: self.id, what }
     }
 
-    /// The answer of a task that nobody cancels. A failed assertion in it goes on in whoever asked.
+    /// Returns the result of a task that is never cancelled, and propagates its panic.
     fn finished<T>(&self, joined: Result<T, JoinError>) -> Result<T, ChunkError> {
         joined.map_err(|error| match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
@@ -264,7 +262,7 @@ impl Core {
         })
     }
 
-    /// Counts how long something took, where it came to an answer.
+    /// Records the latency of `call` if it succeeds.
     async fn timed<T>(
         &self,
         histogram: &Histogram,
@@ -283,7 +281,7 @@ impl Core {
     }
 }
 
-/// How many blocks of the journal so many bytes are, at least one.
+/// Converts bytes to journal blocks, at least one.
 fn blocks(bytes: u64) -> u32 {
     (bytes / cairn_journal::BLOCK_BYTES).clamp(1, u64::from(u32::MAX >> 4)) as u32
 }
@@ -341,7 +339,7 @@ impl ChunkStore for Drive {
         let core = &*self.core;
         // Not the drive's own directory: after an unmount that may still exist, on the parent filesystem.
         let space = core.dir.files().space(&core.dir.chunks()).unwrap_or_else(|error| {
-            // Whoever looks at a drive that is known to have failed learns nothing new.
+            // Do not count more errors for a drive that has already failed.
             if core.condition.writable().is_ok() {
                 core.condition.fault(None, &error);
             }

@@ -1,15 +1,14 @@
-//! A drive's directory: what may lie in it, whether it is ours, and the lock that keeps a second process out.
+//! A drive's directory: its layout, formatting, identity checks and the lock that excludes other processes.
 //!
 //! ```text
-//! DIR/drive.json   who this drive is          DIR/chunks/   the chunk journal
-//! DIR/member.json  the node's part in the log DIR/log/      the operation log's journal (another room's)
-//! DIR/lock         held while open            DIR/runs/     sorted runs of rows (another room's)
-//!                                             DIR/index/    chunk index generations; may be thrown away
+//! DIR/drive.json   drive identity          DIR/chunks/   chunk journal
+//! DIR/member.json  Raft member record      DIR/log/      operation log journal (managed by cairn-oplog)
+//! DIR/lock         held while open         DIR/runs/     LSM tree runs (managed by the metadata crates)
+//!                                          DIR/index/    chunk index generations; can be rebuilt
 //! ```
 //!
-//! A drive stores no secret. Formatting writes `drive.json` last, whole or not at all, so that a directory is a drive
-//! exactly from the moment on at which everything that a drive needs is durable. What is not known here is reported and
-//! never touched.
+//! A drive stores no secrets. Formatting writes `drive.json` last and atomically, so a directory becomes a drive only
+//! when everything else is durable. Unknown files are reported and never modified.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -34,8 +33,8 @@ const RUNS: &str = "runs";
 const INDEX: &str = "index";
 const SCRUB: &str = "scrub.position";
 
-/// Everything that this release puts into a drive's directory, `.new` files of an interrupted write included. A
-/// filesystem's own `lost+found` is nobody's data.
+/// All names that may appear in a drive's directory, including `.new` files from interrupted writes and the file
+/// system's `lost+found`.
 const KNOWN: &[&str] = &[
     IDENTITY,
     "drive.json.new",
@@ -53,42 +52,37 @@ const KNOWN: &[&str] = &[
     "lost+found",
 ];
 
-/// More names than this are not listed in a message.
+/// The most file names listed in a message.
 const NAMES_REPORTED_MAX: usize = 16;
 
-/// What a directory turned out to be. Looking changes nothing.
+/// The classification of a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Inspect {
-    /// There is no such directory. It may be made and formatted.
+    /// The directory does not exist and may be created.
     Missing,
-    /// Nothing of anyone's lies in it. It may be formatted.
+    /// The directory contains no data and may be formatted.
     Empty,
-    /// Somebody else's files lie in it, and no drive. It must not be formatted.
+    /// The directory contains other files and must not be formatted.
     Foreign(Vec<String>),
-    /// A drive.
     Drive {
-        /// Who it is.
         identity: Identity,
-        /// Names beside it that this release does not know. They are left alone.
+        /// Files that this release does not know. They are ignored.
         unknown: Vec<String>,
     },
-    /// It was a drive, and what says which is damaged. It must not be formatted; its chunks may be whole.
+    /// A drive with a corrupt or missing identity. It must not be formatted, because its chunks may be intact.
     Corrupt(String),
-    /// A drive that a later release wrote.
+    /// A drive with a newer format version.
     Newer(u32),
 }
 
-/// Why a drive's directory could not be used. In every case nothing in it was changed that was there before.
+/// Why a drive's directory could not be used. Existing contents were not modified.
 #[derive(Debug, thiserror::Error)]
 pub enum DirError {
-    /// The filesystem refused. Report it; nothing is known about the drive.
+    /// An I/O error. The state of the drive is unknown.
     #[error("{path}: cannot {doing}", path = path.display())]
     Io {
-        /// What was asked of it.
         doing: &'static str,
-        /// Where.
         path: PathBuf,
-        /// Its answer.
         source: io::Error,
     },
     /// The filesystem is too small or too full for a new drive. Use a larger one.
@@ -100,54 +94,39 @@ pub enum DirError {
         path = path.display()
     )]
     TooSmall {
-        /// Where.
         path: PathBuf,
         /// The size of the filesystem.
         total_mib: u64,
         /// Its free space.
         free_mib: u64,
     },
-    /// Another process serves this drive. Stop it, or leave it alone.
     #[error("{} is in use by another process", .0.display())]
     Locked(PathBuf),
-    /// There is no directory here. Mount the disk, or declare the drive lost.
-    #[error("{} does not exist", .0.display())]
+    #[error("{} does not exist; check that the disk is mounted", .0.display())]
     Missing(PathBuf),
-    /// The directory is empty. Format it, or find out why nothing is mounted there.
-    #[error("{} is not a drive: it is empty", .0.display())]
+    #[error("{} is not a drive: it is empty; check that the disk is mounted", .0.display())]
     NotADrive(PathBuf),
-    /// Somebody else's files lie here. Name another directory.
-    #[error("{path} is not a drive, and other files lie in it: {names}", path = path.display(), names = list(names))]
+    #[error("{path} is not a drive and contains other files: {names}; use an empty directory", path = path.display(), names = list(names))]
     Foreign {
-        /// Where.
         path: PathBuf,
-        /// What lies there.
         names: Vec<String>,
     },
-    /// There is a drive here already. Open it instead of formatting it.
-    #[error("{path} holds {drive:?} of {cluster:?} already", path = path.display())]
+    #[error("{path} already holds {drive:?} of {cluster:?}", path = path.display())]
     AlreadyADrive {
-        /// Where.
         path: PathBuf,
-        /// Which drive.
         drive: DriveId,
-        /// Of which cluster.
         cluster: ClusterId,
     },
-    /// The identity is damaged. Put the file back, or replace the drive.
+    /// Restore the file or replace the drive.
     #[error("{file} is damaged: {what}", file = file.display())]
     Corrupt {
-        /// Which file, or the directory where one is missing.
+        /// The corrupt file, or its directory if the file is missing.
         file: PathBuf,
-        /// What is wrong with it.
         what: String,
     },
-    /// Written by a later release. Start that release.
-    #[error("{path} has drive format {found}, this release knows up to {DRIVE_FORMAT_VERSION}", path = path.display())]
+    #[error("{path} has drive format {found}, but this release supports up to {DRIVE_FORMAT_VERSION}; run a newer release", path = path.display())]
     Newer {
-        /// Where.
         path: PathBuf,
-        /// The version that stands there.
         found: u32,
     },
     /// Written by an earlier build whose format is no longer read.
@@ -157,29 +136,20 @@ pub enum DirError {
         path = path.display()
     )]
     Older {
-        /// The drive's directory.
         path: PathBuf,
-        /// Its format version.
         found: u32,
     },
-    /// The drive belongs to another cluster. Do not use it here.
     #[error("{path} belongs to {found:?}, not to {expected:?}", path = path.display())]
     OtherCluster {
-        /// Where.
         path: PathBuf,
-        /// Whose it is.
         found: ClusterId,
-        /// Who asks.
         expected: ClusterId,
     },
-    /// Another drive of this cluster is mounted here.
+    /// A different drive of this cluster is mounted at the path.
     #[error("{path} holds {found:?}, not {expected:?}", path = path.display())]
     OtherDrive {
-        /// Where.
         path: PathBuf,
-        /// Which drive is there.
         found: DriveId,
-        /// Which one was expected.
         expected: DriveId,
     },
 }
@@ -190,7 +160,7 @@ fn list(names: &[String]) -> String {
     if rest == 0 { shown.join(", ") } else { format!("{} and {rest} more", shown.join(", ")) }
 }
 
-/// A drive's directory, locked for this process until it is dropped.
+/// A drive's directory, locked by this process until it is dropped.
 #[derive(Debug)]
 pub struct DriveDir {
     files: Arc<dyn Files>,
@@ -198,7 +168,7 @@ pub struct DriveDir {
     path: PathBuf,
     identity: Mutex<Identity>,
     unknown: Vec<String>,
-    /// Held, not used: closing it lets the next process in.
+    /// Closing this file releases the lock.
     _lock: Arc<dyn File>,
 }
 
@@ -208,7 +178,7 @@ impl DriveDir {
         dir.join(IDENTITY)
     }
 
-    /// Says what a directory is, without locking or changing anything.
+    /// Classifies a directory without locking or modifying it.
     pub fn inspect(files: &dyn Files, path: &Path) -> Result<Inspect, DirError> {
         let entries = match files.list(path) {
             Ok(entries) => entries,
@@ -234,8 +204,8 @@ impl DriveDir {
         if !unknown.is_empty() {
             return Ok(Inspect::Foreign(unknown));
         }
-        // A format that was cut short leaves empty directories at most. Anything in them was written by a drive whose
-        // identity is gone, and may be the only copy of something.
+        // An interrupted format leaves only empty directories. Any data in them belongs to a drive that lost its
+        // identity file, and may be the only copy.
         for truth in [CHUNKS, LOG, RUNS] {
             if entries.iter().any(|entry| entry.name == truth) {
                 let inside = path.join(truth);
@@ -247,10 +217,10 @@ impl DriveDir {
         Ok(Inspect::Empty)
     }
 
-    /// Makes a drive of a missing or empty directory. Anything else is refused and left as it is.
+    /// Formats a missing or empty directory. Any other directory is left unchanged.
     pub fn format(files: Arc<dyn Files>, path: &Path, identity: Identity) -> Result<Self, DirError> {
-        // Looked at before the first write, so that a refused directory is left without so much as a lock file, and
-        // again under the lock, because another process may have been formatting it.
+        // Check before the first write, so that a rejected directory does not even get a lock file. Check again under
+        // the lock, since another process may have been formatting it.
         formattable(Self::inspect(&*files, path)?, path)?;
         make_way(&*files, path)?;
         let lock = lock(&*files, path)?;
@@ -270,20 +240,20 @@ impl DriveDir {
 
     /// Opens a drive and takes its lock.
     pub fn open(files: Arc<dyn Files>, path: &Path) -> Result<Self, DirError> {
-        // As above: nothing is written before the directory is known to be a drive.
+        // As in `format`, write nothing until the directory is known to be a drive.
         drive_in(Self::inspect(&*files, path)?, path)?;
         let lock = lock(&*files, path)?;
         let (identity, unknown) = drive_in(Self::inspect(&*files, path)?, path)?;
         make_rooms(&*files, path)?;
         if !unknown.is_empty() {
             tracing::warn!(drive = %identity.drive, path = %path.display(), names = list(&unknown),
-                "files that are not Cairn's lie in a drive's directory; they are left alone");
+                "ignoring unknown files in the drive directory");
         }
         let reserve = load_reserve(&files, path)?;
         Ok(Self { files, reserve, path: path.to_owned(), identity: Mutex::new(identity), unknown, _lock: lock })
     }
 
-    /// Refuses a drive of another cluster, or another drive than the one that belongs here.
+    /// Fails unless the drive belongs to `cluster` and, if `drive` is given, has that id.
     pub fn require(&self, cluster: ClusterId, drive: Option<DriveId>) -> Result<(), DirError> {
         let found = self.identity();
         if found.cluster != cluster {
@@ -297,7 +267,7 @@ impl DriveDir {
         }
     }
 
-    /// Notes durably that the cluster exists. Doing it again changes nothing.
+    /// Durably records that the cluster has been initialized. Idempotent.
     pub fn mark_formed(&self) -> Result<(), DirError> {
         let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
         if identity.state == Formation::Formed {
@@ -309,10 +279,10 @@ impl DriveDir {
         Ok(())
     }
 
-    /// Notes durably that it is in another node from now on, which has this part in the cluster. Its log stays what it is: the
-    /// other node's, which nobody here goes on with.
+    /// Durably assigns the drive to another node, with that node's member record. The previous node's operation log
+    /// remains on the drive and is not used.
     pub fn move_to(&self, node: NodeId, enlistment: Enlistment) -> Result<(), DirError> {
-        // First: whoever finds the drive in its new node must not take the old one's part.
+        // Write this first, so that the new node can never adopt the old node's member id.
         self.enlist(enlistment)?;
         let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
         let moved = Identity { node, ..*identity };
@@ -321,7 +291,7 @@ impl DriveDir {
         Ok(())
     }
 
-    /// What this drive knows of its node's part in the cluster; nothing on a drive that was never told.
+    /// Reads the member record, or returns the default if the drive has none.
     pub fn enlistment(&self) -> Result<Enlistment, DirError> {
         let file = self.path.join(MEMBER);
         let corrupt = |what: String| DirError::Corrupt { file: file.clone(), what };
@@ -333,13 +303,13 @@ impl DriveDir {
         }
     }
 
-    /// Notes durably which part its node has from now on.
+    /// Durably replaces the member record.
     pub fn enlist(&self, enlistment: Enlistment) -> Result<(), DirError> {
         write_whole(&*self.reserve, &self.path, MEMBER, enlistment.encode())
     }
 
-    /// Throws the operation log and the runs on this drive away. Only for a node that has no part in the log any more, or
-    /// begins another one under another id: what it had promised here counts for nobody.
+    /// Deletes the operation log and the runs on this drive. This is safe only if the node has left the Raft group or
+    /// is rejoining with a new id, so that its earlier votes and acknowledgements no longer count.
     pub fn forget_log(&self) -> Result<(), DirError> {
         for room in [LOG, RUNS] {
             let dir = self.path.join(room);
@@ -352,48 +322,44 @@ impl DriveDir {
         Ok(())
     }
 
-    /// Who this drive is.
     pub fn identity(&self) -> Identity {
         *self.identity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The filesystem it lies on.
     pub fn files(&self) -> &Arc<dyn Files> {
         &self.files
     }
 
-    /// The same, backed by the drive's metadata reserve. `log/`, `runs/`, `member.json` and `scrub.position` must be accessed
-    /// through this, because they may be stored in the reserve.
+    /// The file system backed by the drive's metadata reserve. `log/`, `runs/`, `member.json` and `scrub.position` must
+    /// be accessed through this, because they may be stored in the reserve.
     pub fn reserve(&self) -> &Arc<Reserve> {
         &self.reserve
     }
 
-    /// The directory itself: for messages to people.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Names in the directory that this release does not know.
     pub fn unknown(&self) -> &[String] {
         &self.unknown
     }
 
-    /// Where the chunk journal lies.
+    /// The directory of the chunk journal.
     pub fn chunks(&self) -> PathBuf {
         self.path.join(CHUNKS)
     }
 
-    /// Where the operation log's journal lies.
+    /// The directory of the operation log.
     pub fn log(&self) -> PathBuf {
         self.path.join(LOG)
     }
 
-    /// Where runs of rows lie.
+    /// The directory of the LSM tree's runs.
     pub fn runs(&self) -> PathBuf {
         self.path.join(RUNS)
     }
 
-    /// What was noted of a scrub, as it stands there; none where nothing was, or something longer than `bytes_max`.
+    /// Returns `None` if the file is missing or longer than `bytes_max`.
     pub(crate) fn read_scrub_position(&self, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
         match read_small(&*self.reserve, &self.path.join(SCRUB), bytes_max) {
             Ok(bytes) => Ok(bytes),
@@ -403,7 +369,7 @@ impl DriveDir {
         }
     }
 
-    /// Notes how far a scrub is, whole or not at all.
+    /// Atomically replaces the scrub position.
     pub(crate) fn write_scrub_position(&self, bytes: Vec<u8>) -> io::Result<()> {
         match write_whole(&*self.reserve, &self.path, SCRUB, bytes) {
             Err(DirError::Io { source, .. }) => Err(source),
@@ -412,7 +378,7 @@ impl DriveDir {
         }
     }
 
-    /// Where chunk index generations lie.
+    /// The directory of the chunk index generations.
     pub fn index(&self) -> PathBuf {
         self.path.join(INDEX)
     }
@@ -465,7 +431,7 @@ fn lock(files: &dyn Files, path: &Path) -> Result<Arc<dyn File>, DirError> {
     }
 }
 
-/// Makes a directory and what is missing above it. Each survives only with its name in the one above.
+/// Creates a directory and its missing ancestors, and syncs each parent to make the new entries durable.
 fn make_way(files: &dyn Files, path: &Path) -> Result<(), DirError> {
     let mut above = Vec::new();
     for dir in path.ancestors().skip(1).filter(|dir| !dir.as_os_str().is_empty()) {
@@ -486,7 +452,7 @@ fn make_rooms(files: &dyn Files, path: &Path) -> Result<(), DirError> {
     files.sync_dir(path).map_err(|e| io("sync the directory", path, e))
 }
 
-/// Reads a file of at most `bytes_max`; `None` where it is longer.
+/// Returns `None` if the file is longer than `bytes_max`.
 fn read_small(files: &dyn Files, path: &Path, bytes_max: u64) -> Result<Option<Vec<u8>>, DirError> {
     let read = || -> io::Result<Option<Vec<u8>>> {
         let file = files.open(path)?;
@@ -501,7 +467,7 @@ fn read_small(files: &dyn Files, path: &Path, bytes_max: u64) -> Result<Option<V
     read().map_err(|error| io("read the file", path, error))
 }
 
-/// Writes a file so that it is there whole, or as it was: write beside it -> sync -> rename -> sync the directory.
+/// Replaces a file atomically: write a temporary file, sync it, rename it, and sync the directory.
 fn write_whole(files: &dyn Files, dir: &Path, name: &str, content: Vec<u8>) -> Result<(), DirError> {
     let (beside, path) = (dir.join(format!("{name}.new")), dir.join(name));
     let write = || -> io::Result<()> {

@@ -1,52 +1,50 @@
-//! Under which id this drive's node takes part in the log: what `member.json` says. An id is given once; what was promised
-//! under it stands in the log beside this file. A node that has the file and not the log must never vote under that id
-//! again (`docs/formats/drive.md`).
+//! The member record (`member.json`): the id under which this drive's node takes part in Raft.
+//!
+//! An id is assigned only once, and the votes cast under it are stored in the operation log. A node that has this file
+//! but has lost the log must never vote under that id again. See `docs/formats/drive.md`.
 
 use serde::{Deserialize, Serialize};
 
-/// The version of `member.json` that is written, and the newest that is read.
+/// The format version that this release writes, and the newest that it can read.
 pub const MEMBER_FORMAT_VERSION: u32 = 1;
 
-/// How far a node has come under its id.
+/// The stage of a node's membership, which determines whether an empty log means data loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Progress {
-    /// It is the first member, and the cluster may not be formed yet: an empty log is no lost one.
+    /// The node is bootstrapping the cluster. Its log may be empty.
     Founding,
-    /// The id was given and nothing may have been written under it: an empty log is no lost one.
+    /// The node has an id but may not have written anything yet. Its log may be empty.
     Joining,
-    /// It has followed the log under its id: an empty log is a lost one.
+    /// The node has written its log, so an empty log has been lost.
     Member,
 }
 
-/// Under which id a node takes part.
+/// A node's Raft member id and its stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Membership {
-    /// The id that the log gave.
     pub member: u64,
-    /// How far it has come.
     pub progress: Progress,
 }
 
-/// What a drive knows of its node's part in the cluster.
+/// The contents of `member.json`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Enlistment {
-    /// Which start of the node this is. Grows by one with each; others believe the greatest.
+    /// Incremented each time the node starts. Peers trust the highest generation.
     pub generation: u64,
-    /// Its part in the log, where it has one.
+    /// `None` if the node has no member id.
     pub membership: Option<Membership>,
 }
 
-/// Bytes that are not a `member.json` of this release.
+/// Why `member.json` could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidEnlistment {
-    /// Damaged or edited by hand. The node's other drives have the same file; without one it joins anew.
+    /// The node's other drives have copies. If there is none, the node must join again.
     #[error("{0}")]
     Corrupt(String),
-    /// Written by a later release: start that one.
-    #[error("format version {found}, this release knows up to {MEMBER_FORMAT_VERSION}")]
+    /// Written by a newer release.
+    #[error("format version {found}, but this release supports up to {MEMBER_FORMAT_VERSION}")]
     Newer {
-        /// The version that stands there.
         found: u32,
     },
 }
@@ -69,7 +67,6 @@ struct Version1 {
 }
 
 impl Enlistment {
-    /// The text of `member.json`.
     pub fn encode(&self) -> Vec<u8> {
         let file = Version1 {
             format: MEMBER_FORMAT_VERSION,
@@ -78,17 +75,16 @@ impl Enlistment {
             progress: self.membership.map(|membership| membership.progress),
             checksum: self.checksum(),
         };
-        let mut text = serde_json::to_vec_pretty(&file).expect("a struct of numbers and strings has a JSON form");
+        let mut text = serde_json::to_vec_pretty(&file).expect("the struct is serializable");
         text.push(b'\n');
         text
     }
 
-    /// The inverse of [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidEnlistment> {
         let corrupt = |what: &dyn std::fmt::Display| InvalidEnlistment::Corrupt(what.to_string());
         let Versioned { format } = serde_json::from_slice(bytes).map_err(|error| corrupt(&error))?;
         match format {
-            0 => return Err(corrupt(&"format version 0 was never written")),
+            0 => return Err(corrupt(&"invalid format version 0")),
             MEMBER_FORMAT_VERSION => {}
             found => return Err(InvalidEnlistment::Newer { found }),
         }
@@ -96,16 +92,16 @@ impl Enlistment {
         let membership = match (file.member, file.progress) {
             (Some(member), Some(progress)) => Some(Membership { member, progress }),
             (None, None) => None,
-            _ => return Err(corrupt(&"a member and how far it has come go together")),
+            _ => return Err(corrupt(&"the member and progress fields must both be present or both be absent")),
         };
         let found = Self { generation: file.generation, membership };
         if file.checksum != found.checksum() {
-            return Err(corrupt(&"its checksum does not match its fields"));
+            return Err(corrupt(&"checksum mismatch"));
         }
         Ok(found)
     }
 
-    /// A flipped bit must not make another member of this one: it would vote under a name that is not its own.
+    /// Without a checksum, a bit flip could make the node vote under another member's id.
     fn checksum(&self) -> String {
         let mut hasher = blake3::Hasher::new_derive_key("cairn 2026 enlistment checksum v1");
         hasher.update(&MEMBER_FORMAT_VERSION.to_be_bytes());
@@ -133,20 +129,20 @@ mod tests {
     }
 
     #[test]
-    fn an_enlistment_survives_its_file() {
+    fn member_record_round_trips() {
         for sample in samples() {
             assert_eq!(Enlistment::decode(&sample.encode()), Ok(sample));
         }
     }
 
     #[test]
-    fn no_flipped_bit_makes_another_member_of_it() {
+    fn bit_flip_never_yields_different_record() {
         for sample in samples() {
             let bytes = sample.encode();
             for bit in 0..bytes.len() * 8 {
                 let mut flipped = bytes.clone();
                 flipped[bit / 8] ^= 1 << (bit % 8);
-                // White space may flip into other white space; anything else is found.
+                // A flip may turn whitespace into other whitespace. Any other change is detected.
                 assert!(
                     Enlistment::decode(&flipped).is_ok_and(|found| found == sample)
                         || Enlistment::decode(&flipped).is_err()
@@ -156,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_file_and_half_a_one_are_refused() {
+    fn newer_and_incomplete_files_are_rejected() {
         assert_eq!(Enlistment::decode(br#"{"format": 9, "new": 1}"#), Err(InvalidEnlistment::Newer { found: 9 }));
         for bytes in [&b""[..], b"{}", br#"{"format": 1, "generation": 3, "member": 4, "checksum": ""}"#] {
             assert!(matches!(Enlistment::decode(bytes), Err(InvalidEnlistment::Corrupt(_))));

@@ -1,8 +1,8 @@
-//! A drive that could not be opened: what stands in its place, so that everyone who asks learns why.
+//! A placeholder for a drive that could not be opened.
 //!
-//! One drive that cannot serve is what the parity is for; it must not keep the others from serving. Its chunks may be
-//! whole, so the log still calls it active, readers decode around it and writers pass it over. `status` says what is
-//! wrong. A later start may open it.
+//! One failed drive must not prevent the others from serving. Its chunks may be intact, so it remains active in the
+//! cluster's metadata, while reads are degraded and writes skip it. `cairn status` shows the error. The next restart
+//! tries to open it again.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 
 use crate::reconcile::OpenError;
 
-/// A drive that is there and cannot be served. Answers every question with the reason.
+/// A [`ChunkStore`] that fails every operation with the error that prevented the drive from opening.
 #[derive(Debug)]
 pub struct FailedDrive {
     drive: DriveId,
@@ -24,7 +24,7 @@ pub struct FailedDrive {
 }
 
 impl FailedDrive {
-    /// Stands in for the drive at a path that could not be opened for this reason.
+    /// Logs the error.
     pub fn new(drive: DriveId, path: &Path, error: OpenError) -> Self {
         let mut why = error.to_string();
         let mut source = std::error::Error::source(&error);
@@ -32,21 +32,19 @@ impl FailedDrive {
             why = format!("{why}: {cause}");
             source = cause.source();
         }
-        tracing::error!(%drive, path = %path.display(), why, "a drive cannot be opened; the others serve without it");
+        tracing::error!(%drive, path = %path.display(), why, "cannot open drive; continuing without it");
         Self { drive, path: path.to_owned(), error, why: Arc::from(why) }
     }
 
-    /// Where it lies: for messages to people.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Why it could not be opened.
     pub fn error(&self) -> &OpenError {
         &self.error
     }
 
-    /// The same in words, with what caused it.
+    /// The error and its causes as text.
     pub fn why(&self) -> &Arc<str> {
         &self.why
     }
@@ -86,7 +84,7 @@ impl ChunkStore for FailedDrive {
         self.answer()
     }
 
-    /// Nothing is known about what it holds, so the figures are zero; the reason says why.
+    /// The drive's contents are unknown, so all sizes are zero.
     fn health(&self) -> DriveHealth {
         DriveHealth {
             writable: Err(self.why.clone()),

@@ -1,8 +1,7 @@
-//! The heads of chunks that were read or written lately, so that a hot small read costs one read of one block.
+//! A cache of recently used chunk heads, so that a small read of a hot chunk needs only one block read.
 //!
-//! Two generations instead of a list: what is found in the old one moves to the young one; when the young one is full
-//! it becomes the old one, and what nobody asked for since is dropped with the old. As good as least-recently-used
-//! here, with a hash map as the only moving part.
+//! It approximates LRU with two hash maps. A hit in the old generation moves the entry to the young one. When the young
+//! generation is full, it replaces the old one.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,13 +9,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use cairn_core::{ChunkHead, ChunkName};
 use cairn_journal::Place;
 
-/// Independent parts, so that readers on many threads seldom meet.
+/// Sharding reduces lock contention between readers.
 const SHARDS: usize = 16;
 
-/// What an entry costs beside its hashes: name, place, the head's fixed fields and the map's own.
+/// The size of an entry without its hashes: name, location, fixed head fields and map overhead.
 const ENTRY_BYTES: usize = 256;
 
-/// Where a chunk lies, and its head.
+/// A chunk's location and head.
 #[derive(Debug, Clone)]
 pub(crate) struct Known {
     pub(crate) place: Place,
@@ -29,7 +28,6 @@ impl Known {
     }
 }
 
-/// A bounded memory of chunk heads.
 #[derive(Debug)]
 pub(crate) struct HeadCache {
     shards: Vec<Mutex<Shard>>,
@@ -40,12 +38,11 @@ struct Shard {
     young: HashMap<ChunkName, Known>,
     old: HashMap<ChunkName, Known>,
     young_bytes: usize,
-    /// Half of what the shard may hold: each generation has as much.
+    /// Half of the shard's capacity, since there are two generations.
     young_bytes_max: usize,
 }
 
 impl HeadCache {
-    /// Holds at most so many bytes.
     pub(crate) fn new(bytes_max: usize) -> Self {
         let young_bytes_max = bytes_max / SHARDS / 2;
         let shards = (0..SHARDS).map(|_| Mutex::new(Shard { young_bytes_max, ..Shard::default() })).collect();
@@ -69,8 +66,7 @@ impl HeadCache {
     }
 
     fn shard(&self, name: &ChunkName) -> std::sync::MutexGuard<'_, Shard> {
-        // A session's counters are dense, so this spreads evenly; and it is the same in every run, so that what a
-        // simulation reads from its disk does not depend on a hasher's seed.
+        // Counters are dense, so this distributes evenly. A seeded hasher would make simulations nondeterministic.
         let at = (name.write.counter ^ name.stripe.0.counter.rotate_left(32)) % SHARDS as u64;
         self.shards[at as usize].lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -121,14 +117,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_for_stays_and_the_rest_is_bounded() {
+    fn hot_entry_survives_and_size_is_bounded() {
         let cache = HeadCache::new(64 * 1024);
         let (hot, known) = entry(0, 100);
         cache.insert(hot, known);
         for counter in 1..10_000 {
             let (name, known) = entry(counter, 9_000);
             cache.insert(name, known);
-            assert_eq!(cache.get(&hot).unwrap().place.offset, 0, "asked for all the time");
+            assert_eq!(cache.get(&hot).unwrap().place.offset, 0, "the hot entry stays cached");
         }
         let bytes: usize = cache
             .shards

@@ -1,8 +1,7 @@
-//! Where each chunk lies: chunk name to place in the journal.
+//! The chunk index, which maps chunk names to locations in the journal.
 //!
-//! Never the only copy (invariant 8): the journal's segments say the same, and at every start the index is brought into
-//! agreement with them before anything is served. Two implementations pass the same tests: [`MemoryIndex`], which is
-//! filled anew at each start, and [`SledIndex`], which bounds memory and is reconciled.
+//! The index is derived data (invariant 8), and is reconciled with the journal each time the drive is opened.
+//! [`MemoryIndex`] is rebuilt from scratch, while [`SledIndex`] persists and uses bounded memory.
 
 mod generation;
 mod memory;
@@ -17,29 +16,27 @@ pub(crate) use self::generation::{next_generation, open_generation};
 pub use self::memory::MemoryIndex;
 pub use self::sled::SledIndex;
 
-/// The index failed. It is no truth: throw it away and build it again from the journal.
+/// The index must be discarded and rebuilt from the journal.
 #[derive(Debug, thiserror::Error)]
 #[error("the chunk index failed: {what}")]
 pub struct IndexError {
-    /// What the implementation said.
     pub what: String,
 }
 
-/// Chunk name to place. Calls return in microseconds and may be made from an async task.
+/// Maps chunk names to locations. Calls take microseconds and may be made from async tasks.
 pub trait ChunkIndex: Send + Sync + Debug {
-    /// Where a chunk lies.
     fn get(&self, name: &ChunkName) -> Result<Option<Place>, IndexError>;
 
-    /// Notes where a chunk lies. Where it lay before, if it was known.
+    /// Returns the previous location, if any.
     fn insert(&self, name: &ChunkName, place: Place) -> Result<Option<Place>, IndexError>;
 
-    /// Forgets a chunk. Where it lay, if it was known.
+    /// Returns the removed location, if any.
     fn remove(&self, name: &ChunkName) -> Result<Option<Place>, IndexError>;
 
-    /// Chunks in order of their names, behind `after`, at most `limit`.
+    /// Returns up to `limit` entries after `after`, in name order.
     fn page(&self, after: Option<&ChunkName>, limit: usize) -> Result<Vec<(ChunkName, Place)>, IndexError>;
 
-    /// How many chunks it knows, counted one by one: what a reconciliation believes.
+    /// Counts the actual entries. Reconciliation relies on this, so it must not be a separately stored counter.
     fn count(&self) -> Result<u64, IndexError>;
 }
 

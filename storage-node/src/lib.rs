@@ -1,33 +1,31 @@
-//! A drive that can be trusted: chunks in a journal, found by an index, verified by everyone.
+//! Chunk storage on a local drive: a journal of chunks, an index and a background scrubber.
 //!
 //! ```text
-//! DriveDir   whose directory is this?   identity, lock
+//! DriveDir    check the identity, take the lock
 //!    |
-//!  open      what does the journal hold, and does the index agree?
+//! reconcile   recover the journal, make the index match it
 //!    |
-//!  Drive     put -> journal -> index     get -> page cache or device     delete -> punch
+//!  Drive      put -> journal -> index     get -> page cache or device     delete -> punch a hole
 //! ```
 //!
-//! Where to look:
-//! - [`drive_dir`], [`identity`]: a drive's directory, what is in it, and who may use it; [`enlistment`]: its
-//!   node's part in the log
-//! - [`drive`]: the store itself; `drive/write.rs` says what happens before a put is acknowledged
-//! - [`reconcile`]: a start: the journal is the truth, the index follows
-//! - [`index`]: chunk name to place, in memory or in sled
-//! - [`scrub`]: everything read back from the device, on a schedule
-//! - [`stats`]: where the bytes are, what is under way, how long things take
-//! - [`failed_drive`]: what stands in for a drive that could not be opened
-//! - `head_cache`, `name_locks`, `condition`, `line`, `verify`: the drive's parts
-//! - [`conformance`]: what every chunk store must do
+//! Modules:
+//! - [`drive_dir`], [`identity`], [`member_record`]: the directory layout, `drive.json` and `member.json`
+//! - [`drive`]: the chunk store; `drive/write.rs` shows what happens before a put is acknowledged
+//! - [`reconcile`]: recovery when a drive is opened
+//! - [`index`]: maps chunk names to journal locations, in memory or in sled
+//! - [`scrub`]: periodic verification of all chunks
+//! - [`stats`]: space usage, load and latencies
+//! - [`failed_drive`]: the placeholder for a drive that could not be opened
+//! - `head_cache`, `name_locks`, `faults`, `admission`, `verify`: internal parts of the drive
+//! - [`conformance`]: the test suite for every chunk store
 //!
-//! Words:
-//! - **drive**: one directory on one device; the unit that fails and is placed on
-//! - **place**: where the journal keeps a record; **index**: from a chunk's name to its place, never the only copy
-//! - **twin**: a second record of one name, left by a lost punch; one of them is given back at the next start
-//! - **generation**: one database of an index; a broken one is put away and another begun
+//! Terms:
+//! - **drive**: one directory on one device; the unit of failure and of placement
+//! - **duplicate**: a second record with the same chunk name, left by a lost hole punch and removed at the next open
+//! - **generation**: one sled database of the index; a corrupt one is quarantined and replaced
 //!
-//! Deliberately absent: the network (a remote drive implements the same trait and passes the same suite), and any memory of
-//! what a chunk is for. A scrub finds damage and tells; what is done about it is repair's affair.
+//! This crate has no networking (a remote drive implements the same trait) and does not know what chunks are used for.
+//! The scrubber only reports damage; repairing it is the job of the repair crate.
 
 pub mod capacity;
 mod condition;

@@ -1,13 +1,12 @@
-//! A line in front of something scarce, and it has an end: who would have to stand behind too many others is sent away.
+//! A semaphore with a bounded number of waiters, which provides backpressure.
 //!
-//! A drive that hangs would otherwise gather everyone who ever asked it, each with the bytes that he brought.
+//! Without the bound, a hung drive would accumulate callers and their buffers indefinitely.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
-/// Permits, and how many callers may wait for some.
 #[derive(Debug)]
 pub(crate) struct Line {
     permits: Arc<Semaphore>,
@@ -15,11 +14,11 @@ pub(crate) struct Line {
     waiting_max: usize,
 }
 
-/// Why there is no permit.
+/// The limit on waiters has been reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TooLong;
 
-/// One who waits; leaves the line when dropped, also when whoever asked goes away.
+/// Decrements the waiter count on drop, including when the caller is cancelled.
 struct Waiting<'a>(&'a AtomicUsize);
 
 impl Drop for Waiting<'_> {
@@ -33,17 +32,19 @@ impl Line {
         Self { permits: Arc::new(Semaphore::new(permits)), waiting: AtomicUsize::new(0), waiting_max }
     }
 
-    /// So many permits, if nobody has to be waited for.
+    /// Acquires permits if they are available without waiting.
     pub(crate) fn walk_in(&self, permits: u32) -> Option<OwnedSemaphorePermit> {
         match self.permits.clone().try_acquire_many_owned(permits) {
             Ok(permit) => Some(permit),
             Err(TryAcquireError::NoPermits) => None,
-            Err(TryAcquireError::Closed) => unreachable!("nobody closes a line"),
+            Err(TryAcquireError::Closed) => unreachable!("the semaphore is never closed"),
         }
     }
 
-    /// So many permits at once: nobody holds some and waits for more. First come, first served, so whoever waits here must be
-    /// listening when his turn comes. Reads wait in a task of their own; who writes listens to all of his writes until they are done.
+    /// Acquires all permits in one step, so that no caller holds some while waiting for more.
+    ///
+    /// Permits are granted in FIFO order, so a waiter that is not polled blocks those after it. Reads therefore wait in
+    /// their own task, and writers poll all their writes until they complete.
     pub(crate) async fn enter(&self, permits: u32) -> Result<OwnedSemaphorePermit, TooLong> {
         if let Some(permit) = self.walk_in(permits) {
             return Ok(permit);
@@ -52,17 +53,15 @@ impl Line {
         if self.waiting.fetch_add(1, Ordering::SeqCst) >= self.waiting_max {
             return Err(TooLong);
         }
-        let permit = self.permits.clone().acquire_many_owned(permits).await.expect("nobody closes a line");
+        let permit = self.permits.clone().acquire_many_owned(permits).await.expect("the semaphore is never closed");
         drop(waiting);
         Ok(permit)
     }
 
-    /// How many wait.
     pub(crate) fn waiting(&self) -> usize {
         self.waiting.load(Ordering::SeqCst)
     }
 
-    /// Permits that nobody has.
     pub(crate) fn free(&self) -> usize {
         self.permits.available_permits()
     }
@@ -75,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_has_an_end_and_who_leaves_makes_room() {
+    fn waiters_are_bounded_and_cancellation_frees_a_slot() {
         let line = Line::new(2, 2);
         let held = line.enter(2).now_or_never().unwrap().unwrap();
         let mut first = Box::pin(line.enter(1));
@@ -84,7 +83,7 @@ mod tests {
         assert!((&mut second).now_or_never().is_none());
         assert_eq!((line.waiting(), line.free()), (2, 0));
         assert_eq!(line.enter(1).now_or_never().unwrap().unwrap_err(), TooLong);
-        assert_eq!(line.waiting(), 2, "who was sent away does not count");
+        assert_eq!(line.waiting(), 2, "a rejected caller is not counted");
         drop(first);
         assert_eq!(line.waiting(), 1);
         let mut third = Box::pin(line.enter(1));

@@ -1,8 +1,8 @@
-//! One thing at a time for each chunk's name: a second put of the same chunk waits for the first instead of appending a
-//! twin, and a delete never races the put that it undoes.
+//! Per-chunk locks. They make a retried put wait for the first attempt instead of appending a duplicate, and keep a
+//! delete from racing with the put of the same chunk.
 //!
-//! The lock is handed over inside a message. When the one who waited has gone away meanwhile, dropping the message
-//! drops the guard in it, which hands it on: nothing is ever locked by nobody.
+//! A lock is handed to the next waiter by sending it the guard. If that waiter was cancelled, the guard is dropped with
+//! the message and passes to the following one, so a lock is never leaked.
 
 use std::collections::hash_map::{Entry, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,11 +12,11 @@ use tokio::sync::oneshot;
 
 type Waiters = std::collections::VecDeque<oneshot::Sender<NameGuard>>;
 
-/// The names that are being worked on, and who waits for them. Bounded by the calls under way.
+/// The locked names and their waiters. The size is bounded by the number of calls in progress.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct NameLocks(Arc<Mutex<HashMap<ChunkName, Waiters>>>);
 
-/// Holds one name until it is dropped.
+/// Releases the lock on drop.
 #[derive(Debug)]
 pub(crate) struct NameGuard {
     locks: NameLocks,
@@ -24,7 +24,7 @@ pub(crate) struct NameGuard {
 }
 
 impl NameLocks {
-    /// The name, if nobody holds it. For whoever holds others, and so may not wait (invariant 14).
+    /// Locks without waiting, for callers that already hold other locks (invariant 14).
     pub(crate) fn try_lock(&self, name: ChunkName) -> Option<NameGuard> {
         let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Entry::Vacant(free) = held.entry(name) else { return None };
@@ -32,7 +32,7 @@ impl NameLocks {
         Some(NameGuard { locks: self.clone(), name })
     }
 
-    /// Waits for whoever holds the name. First come, first served.
+    /// Waiters are served in FIFO order.
     pub(crate) async fn lock(&self, name: ChunkName) -> NameGuard {
         let turn = {
             let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -50,7 +50,7 @@ impl NameLocks {
         };
         match turn {
             None => NameGuard { locks: self.clone(), name },
-            Some(turn) => turn.await.expect("a guard hands itself to every waiter before the entry goes"),
+            Some(turn) => turn.await.expect("every waiter receives the guard before the entry is removed"),
         }
     }
 }
@@ -67,7 +67,7 @@ impl Drop for NameGuard {
             next
         };
         if let Some(next) = next {
-            // A waiter that gave up leaves the new guard in the returned error, and dropping that comes back here.
+            // If the waiter was cancelled, `send` returns the guard, and dropping it repeats this for the next waiter.
             drop(next.send(NameGuard { locks: self.locks.clone(), name: self.name }));
         }
     }
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_held_once_and_handed_on_past_those_who_left() {
+    fn lock_is_exclusive_and_skips_cancelled_waiters() {
         let locks = NameLocks::default();
         let first = locks.lock(name(1)).now_or_never().unwrap();
         assert!(locks.lock(name(2)).now_or_never().is_some(), "another name is free");
@@ -96,13 +96,13 @@ mod tests {
         assert!((&mut waiting).now_or_never().is_none());
         drop(gone);
         drop(first);
-        let second = waiting.now_or_never().expect("the one who left is passed over");
+        let second = waiting.now_or_never().expect("the cancelled waiter is skipped");
         drop(second);
-        assert!(locks.0.lock().unwrap().is_empty(), "nothing is left behind");
+        assert!(locks.0.lock().unwrap().is_empty(), "no entry remains");
     }
 
     #[test]
-    fn a_waiter_that_leaves_after_it_was_handed_the_lock_hands_it_on() {
+    fn waiter_cancelled_after_handoff_releases_lock() {
         let locks = NameLocks::default();
         let first = locks.lock(name(1)).now_or_never().unwrap();
         let mut handed = Box::pin(locks.lock(name(1)));

@@ -1,44 +1,42 @@
-//! What whoever opens a drive decides about it.
+//! The configuration of a drive.
 
 use cairn_core::chunk::CHUNK_BYTES_MAX;
 use cairn_core::units::{GIB, MIB};
 use cairn_journal::{JournalHandle, Options, Shell};
 
-/// Where the chunk index is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IndexKind {
-    /// In memory, some 90 bytes for each chunk, filled from the journal at each start. The fastest, and the only one
-    /// whose bytes all go through the file trait: simulations need it.
+    /// About 90 bytes per chunk, rebuilt from the journal at each open. This is the fastest kind, and the only one that
+    /// works in simulation.
     Memory,
-    /// In sled, its memory bounded: for drives with so many chunks that memory matters more than a few microseconds.
+    /// Uses bounded memory at the cost of a few microseconds per operation. For drives with very many chunks.
     Sled {
-        /// The bound of its cache. sled keeps as much again beside it.
+        /// The size of sled's cache. sled's total memory usage is about twice this.
         cache_bytes: u64,
     },
 }
 
-/// How a drive is run.
 #[derive(Debug, Clone)]
 pub struct DriveOptions {
-    /// A thread for the writer and others for reads, or everything on the current task's thread for a simulation.
+    /// Whether I/O runs on dedicated threads or, for simulation, on the current task.
     pub shell: Shell,
-    /// Where the chunk index is kept.
     pub index: IndexKind,
-    /// How long the journal's segments are; `None`: what fits the drive's size, and shorter while little is on it.
+    /// The segment size. `None` derives it from the drive's size, with smaller segments while the drive is nearly
+    /// empty.
     pub segment_bytes: Option<u64>,
-    /// What the chunk journal leaves free, so that metadata and its reserve can still grow; `None`: a segment and a
-    /// twentieth of the drive, at most 1 GiB.
+    /// The space that the chunk journal leaves free for metadata and its reserve. `None` means one segment plus 5% of
+    /// the drive, with the latter capped at 1 GiB.
     pub reserve_bytes: Option<u64>,
-    /// What chunks on their way to the device may take of memory.
+    /// The memory limit of the write queue.
     pub queue_bytes: u64,
-    /// What remembered heads of chunks may take of memory.
+    /// The memory limit of the chunk head cache.
     pub head_cache_bytes: usize,
-    /// How many reads may wait for the device at a time. More would not make a disk faster, and each holds a thread.
+    /// The most concurrent device reads. Each occupies a thread.
     pub reads_max: usize,
-    /// How many puts may wait for room in the queue, and how many reads for their turn; who comes then is told that the
-    /// drive is busy. What a caller brings stays in memory while he waits, so a drive that hangs must not gather them.
+    /// The most puts, and separately the most reads, that may wait for admission. Further calls fail with `Busy`. This
+    /// bounds the memory held by callers of a hung drive.
     pub waiting_max: usize,
-    /// So many chunks that the device fails to read or to delete make the drive read-only. A single failed write does.
+    /// The drive becomes read-only after this many chunks fail to be read or deleted. One failed write is enough.
     pub faults_max: u64,
 }
 
@@ -59,7 +57,7 @@ impl Default for DriveOptions {
 }
 
 impl DriveOptions {
-    /// No segment is shorter unless it was asked for: the longest chunk fits, with its head.
+    /// The smallest default segment size, which fits the largest chunk and its head.
     const SEGMENT_BYTES_MIN: u64 = 32 * MIB;
 
     pub(crate) fn segment_bytes(&self, drive_bytes: u64) -> u64 {

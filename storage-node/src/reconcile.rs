@@ -1,13 +1,12 @@
-//! Opening the chunk journal and bringing the index into agreement with it, before anything is served.
+//! Recovers the chunk journal and reconciles the index with it before the drive serves requests.
 //!
 //! ```text
-//! journal: every record that is there, once -> index: known at this place? enter it if not
-//!          all told, no error               -> index holds as many as were told: equal sets, done
-//!          anything else                    -> index thrown away, an empty one, the journal once more
+//! for each record in the journal   -> insert it into the index unless it is already there
+//! at the end, if the counts match  -> the index equals the journal
+//! on any mismatch or error         -> discard the index and repeat with an empty one
 //! ```
 //!
-//! So nothing that an index remembers from an earlier start is believed: an entry that was lost is entered again, and
-//! one that should have gone shows in the count.
+//! Nothing in an existing index is trusted: missing entries are inserted, and stale ones are revealed by the count.
 
 use std::sync::Arc;
 
@@ -23,67 +22,59 @@ use crate::index::{ChunkIndex, IndexError, MemoryIndex, SledIndex, next_generati
 use crate::options::IndexKind;
 use crate::verify::{self, Unsound};
 
-/// So many damaged places are named in the report; the others are counted.
+/// The most damaged chunks listed in the report. Further ones are only counted.
 const DAMAGED_NAMED_MAX: usize = 1024;
 
-/// What was found when a drive was opened.
+/// The result of recovering a drive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OpenReport {
-    /// What the journal says about itself.
+    /// The journal's recovery statistics.
     pub recovery: Recovery,
-    /// Chunks that were durable here and are not sound any more: to be rebuilt. At most 1,024 are named.
+    /// Chunks that were durable but are now corrupt and must be repaired. At most 1,024 are listed.
     pub damaged: Vec<ChunkName>,
-    /// Records that are no chunk's. They are left alone.
+    /// The number of records that are not chunks. They are left in place.
     pub foreign_records: u64,
-    /// Second records of one name, which a lost punch or a lost answer had left. They were given back.
+    /// The number of duplicate records that were removed. A lost hole punch or a retried put can leave them.
     pub twins: u64,
-    /// Why an index was thrown away and built anew, if one was.
+    /// Why the index was rebuilt, if it was.
     pub index_rebuilt: Option<String>,
-    /// What its filesystem can do; none where that could not be tried, as on a full one.
+    /// The file system's capabilities, or `None` if the probe failed, for example on a full disk.
     pub fitness: Option<Fitness>,
 }
 
-/// Why a drive could not be opened. Its directory is as it was, but for what the journal's recovery settled.
+/// Why a drive could not be opened. Nothing was modified except by journal recovery.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The journal cannot be opened: the cause says what to do. Where it is the disk, the drive has failed.
-    #[error("the chunk journal of drive {drive} cannot be opened")]
+    #[error("cannot open the chunk journal of drive {drive}")]
     Journal {
-        /// Which drive.
         drive: DriveId,
-        /// Why.
         source: Box<JournalError>,
     },
-    /// Its directory does not answer. The drive has failed, or is not mounted as it should be.
+    /// The drive has failed or is not mounted.
     #[error("the directory of drive {drive} cannot be used: {why}")]
     Directory {
-        /// Which drive.
         drive: DriveId,
-        /// What it answered.
         why: String,
     },
-    /// The filesystem does not say how much room it has. The drive has failed, or is not mounted.
-    #[error("the filesystem of drive {drive} cannot be asked for its space")]
+    /// The drive has failed or is not mounted.
+    #[error("cannot get the free space of drive {drive}")]
     Space {
-        /// Which drive.
         drive: DriveId,
-        /// Its answer.
         source: std::io::Error,
     },
-    /// A later release wrote chunks here. Start that release.
+    /// The chunks were written by a newer release.
     #[error(
-        "drive {drive} holds chunks of version {found}, this release knows up to {}",
+        "drive {drive} holds chunks of format version {found}, but this release supports up to {}; run a \
+         newer release",
         cairn_core::chunk::CHUNK_HEAD_VERSION
     )]
     Newer {
-        /// Which drive.
         drive: DriveId,
-        /// The version of their heads.
         found: u8,
     },
 }
 
-/// A journal and the index that agrees with it.
+/// A recovered journal with a matching index.
 pub(crate) struct Agreed {
     pub journal: Journal,
     pub index: Box<dyn ChunkIndex>,
@@ -92,7 +83,7 @@ pub(crate) struct Agreed {
     pub report: OpenReport,
 }
 
-/// Opens the journal and an index that agrees with it. Blocks.
+/// Opens the journal and reconciles the index. Blocks.
 pub(crate) fn open(dir: &DriveDir, kind: IndexKind, options: &Options) -> Result<Agreed, OpenError> {
     let drive = dir.identity().drive;
     let fitness = examine(dir);
@@ -106,7 +97,7 @@ pub(crate) fn open(dir: &DriveDir, kind: IndexKind, options: &Options) -> Result
                 return Ok(agreed);
             }
             Err(failed) => {
-                tracing::warn!(%drive, why = failed.why, "the chunk index is thrown away and built anew");
+                tracing::warn!(%drive, reason = failed.why, "rebuilding the chunk index");
                 candidate = Candidate::next(dir, kind, failed.number, &failed.why);
                 rebuilt = Some(failed.why);
             }
@@ -114,32 +105,32 @@ pub(crate) fn open(dir: &DriveDir, kind: IndexKind, options: &Options) -> Result
     }
 }
 
-/// Tries the filesystem at each start, since a directory may have been moved to another one. That it cannot be tried is no
-/// reason not to open the drive: the journal will say what matters.
+/// Probes the file system at each open, because the directory may have been moved. A failed probe is not fatal; the
+/// journal reports any real problem.
 fn examine(dir: &DriveDir) -> Option<Fitness> {
     let drive = dir.identity().drive;
     match Fitness::examine(&**dir.files(), dir.path()) {
         Ok(fitness) => {
             for lacks in fitness.lacks() {
-                tracing::warn!(%drive, path = %dir.path().display(), lacks, "the filesystem is not as fit as it could be");
+                tracing::warn!(%drive, path = %dir.path().display(), lacks, "the file system lacks a recommended capability");
             }
             Some(fitness)
         }
         Err(error) if cairn_journal::files::is_full(&error) => None,
         Err(error) => {
             let error = &error as &dyn std::error::Error;
-            tracing::warn!(%drive, error, "what the filesystem can do could not be tried");
+            tracing::warn!(%drive, error, "cannot probe the file system's capabilities");
             None
         }
     }
 }
 
-/// An index that is not believed yet.
+/// An index that has not been reconciled yet.
 struct Candidate {
     index: Box<dyn ChunkIndex>,
-    /// Holds nothing, so whatever is met twice is in the journal twice.
+    /// If the index starts empty, a name that is inserted twice must be a duplicate in the journal.
     empty: bool,
-    /// Its generation, where it has one.
+    /// The generation number of a sled index.
     number: u64,
 }
 
@@ -161,30 +152,30 @@ impl Candidate {
                 Self::in_sled(generation.index, generation.number, empty)
             }
             Err(error) => {
-                // The chunks are sound; they are not given up for their index.
+                // The chunks are intact, so an unusable index must not fail the drive.
                 tracing::error!(drive = %dir.identity().drive, error = &error as &dyn std::error::Error,
-                    "the chunk index is kept in memory");
+                    "cannot use the on-disk chunk index; keeping it in memory");
                 *rebuilt = Some(error.to_string());
                 Self::in_memory()
             }
         }
     }
 
-    /// After a failure: an empty database, and memory when even an empty one failed.
+    /// Returns an empty sled index, or an in-memory index if an empty one has already failed.
     fn next(dir: &DriveDir, kind: IndexKind, failed: Option<u64>, why: &str) -> Self {
         let (IndexKind::Sled { cache_bytes }, Some(number)) = (kind, failed) else { return Self::in_memory() };
         match next_generation(&dir.index(), number, cache_bytes, why.to_owned()) {
             Ok(generation) => Self::in_sled(generation.index, generation.number, true),
             Err(error) => {
                 tracing::error!(drive = %dir.identity().drive, error = &error as &dyn std::error::Error,
-                    "the chunk index is kept in memory");
+                    "cannot use the on-disk chunk index; keeping it in memory");
                 Self::in_memory()
             }
         }
     }
 }
 
-/// Why an index does not agree, and its generation if an empty one may do better.
+/// Why reconciliation failed, and the generation to replace if an empty database is worth trying.
 struct Disagreed {
     why: String,
     number: Option<u64>,
@@ -205,7 +196,7 @@ fn attempt(
         return Err(OpenError::Newer { drive, found });
     }
     if let Err(why) = told.agreement() {
-        // An empty database that fails is not tried a third time.
+        // If an empty database failed, fall back to memory.
         let number = (!told.candidate.empty).then_some(told.candidate.number);
         return Ok(Err(Disagreed { why, number }));
     }
@@ -224,7 +215,7 @@ fn attempt(
     Ok(Ok(Agreed { journal, index: told.candidate.index, chunks, live_bytes, report }))
 }
 
-/// What the journal told, and the index that follows it.
+/// Receives the journal's records and applies them to the index.
 struct Told {
     drive: DriveId,
     candidate: Candidate,
@@ -268,7 +259,7 @@ impl Told {
 
     fn enter(&mut self, name: ChunkName, place: Place) -> Result<(), IndexError> {
         let index = &*self.candidate.index;
-        // Looking is several times cheaper than entering, and most of what an earlier start left is right.
+        // A lookup is several times cheaper than an insert, and most existing entries are correct.
         if !self.candidate.empty && index.get(&name)? == Some(place) {
             self.chunks += 1;
             self.live_bytes += place.stored_bytes();
@@ -280,12 +271,12 @@ impl Told {
                 self.live_bytes += place.stored_bytes();
             }
             Some(earlier) if self.candidate.empty => {
-                assert_ne!(earlier, place, "the journal tells each place once");
+                assert_ne!(earlier, place, "the journal reports each record once");
                 self.live_bytes += place.stored_bytes();
                 self.live_bytes -= earlier.stored_bytes();
                 self.twins.push((name, earlier));
             }
-            // Out of date, or one of two records of that name: an empty index can tell them apart.
+            // Either a stale entry or a duplicate record. Only an empty index can distinguish them.
             Some(earlier) => self.disagreement = Some(format!("it has {name} at {earlier}, the journal at {place}")),
         }
         Ok(())
@@ -298,13 +289,13 @@ impl Owner for Told {
         match judged {
             Ok(()) => true,
             Err(Unsound::Newer { found }) => {
-                // Kept, and the drive refused: what cannot be judged must not be cut.
+                // Keep a record that cannot be verified; opening the drive fails instead.
                 self.newer = Some(found);
                 true
             }
             Err(Unsound::Damaged(what)) => {
                 tracing::warn!(drive = %self.drive, record = ?record.info.place, what,
-                    "a chunk at the end of the journal is not whole");
+                    "discarding an incomplete chunk at the end of the journal");
                 false
             }
             Err(Unsound::Read(_)) => false,
@@ -326,12 +317,12 @@ impl Owner for Told {
 
     fn damaged(&mut self, damage: &Damage) {
         if damage.kind == DamageKind::Torn {
-            // The usual end of a journal whose process was killed; it was never acknowledged.
+            // Expected after a crash. The record was never acknowledged.
             tracing::debug!(drive = %self.drive, ?damage, "torn");
             return;
         }
         if self.damaged.len() < DAMAGED_NAMED_MAX {
-            tracing::warn!(drive = %self.drive, ?damage, "damage in the chunk journal");
+            tracing::warn!(drive = %self.drive, ?damage, "corruption in the chunk journal");
             self.damaged.extend(damage.name.as_ref().and_then(verify::chunk_name));
         }
     }

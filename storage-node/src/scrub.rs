@@ -1,18 +1,17 @@
-//! Scrub: reads everything back from the device, on a schedule, before somebody needs it and finds it rotten.
+//! The scrubber, which periodically reads every chunk from the device to detect latent corruption.
 //!
 //! ```text
-//! position (durable) -> page of names -> read back, block by block -> sound, or told to whoever repairs
+//! durable position -> page of names -> read and verify each block -> report damage to repair
 //!        ^                                        |
-//!        +---- every few minutes, and at the end -+      paced: a pass takes half of its period at most
+//!        +--- every few minutes, and at the end --+      rate-limited to finish within half of the period
 //! ```
 //!
-//! A pass goes through the chunks in the order of their names. What is put behind it meanwhile is met by the next pass;
-//! what is deleted is passed over. A restart goes on where the last position was noted, so at worst some minutes of
-//! reading are done twice. Behind a pass that had found damage before it another one follows directly: whoever was told of it
-//! knows it in memory only.
+//! A pass visits chunks in name order. Chunks added before the current position are left to the next pass, and deleted
+//! ones are skipped. After a restart the pass resumes from the last saved position, repeating at most a few minutes of
+//! work. If the pass had found damage before the restart, another follows immediately, because damage reports are kept
+//! only in memory.
 //!
-//! - this file: the pure part: when a pass is due, and how fast it may go
-//! - `position`: what a restart finds; `task`: the loop around it
+//! This file contains the schedule and the rate limiter, `position` the saved state, and `task` the loop.
 
 mod position;
 mod task;
@@ -26,23 +25,22 @@ use cairn_core::{ChunkError, ChunkName, DriveId, WallTime};
 pub(crate) use self::position::Position;
 pub use self::task::Scrub;
 
-/// Who is told of damage. Repair is one; it looks for itself before it believes it.
+/// Receives damage reports. The repair service verifies each report before acting on it.
 pub trait DamageSink: Send + Sync + Debug + 'static {
-    /// A chunk is not sound on this drive, or the device cannot read it: [`ChunkError::Damaged`]. Or the drive cannot say, with
-    /// any other error. Must return at once.
+    /// Reports a chunk that is corrupt or unreadable ([`ChunkError::Damaged`]), or whose state could not be determined
+    /// (any other error). Must not block.
     fn damaged(&self, chunk: ChunkName, drive: DriveId, error: &ChunkError);
 }
 
-/// How a drive is scrubbed.
 #[derive(Debug, Clone)]
 pub struct ScrubConfig {
-    /// From the beginning of one pass to that of the next.
+    /// The time between the starts of consecutive passes.
     pub period: Duration,
-    /// The least that is read in a second, so that a small drive is through soon.
+    /// The minimum rate, so that a small drive finishes quickly.
     pub bytes_per_second_min: u64,
-    /// The most, whatever the period asks for: the drive is there for others.
+    /// The maximum rate, which protects foreground I/O even if the pass then exceeds its period.
     pub bytes_per_second_max: u64,
-    /// How often the position is made durable while a pass runs.
+    /// How often the position is saved during a pass.
     pub note_every: Duration,
 }
 
@@ -58,15 +56,15 @@ impl Default for ScrubConfig {
 }
 
 impl ScrubConfig {
-    /// How fast a pass over so many bytes goes: through in half of its period, within the bounds.
+    /// The rate that completes a pass in half of the period, clamped to the configured range.
     pub fn bytes_per_second(&self, live_bytes: u64) -> u64 {
         let half = (self.period.as_secs() / 2).max(1);
         let least = self.bytes_per_second_min.max(1);
         (live_bytes / half).clamp(least, self.bytes_per_second_max.max(least))
     }
 
-    /// How long until the next pass may begin. A pass that was begun goes on at once. A calendar that was set back does
-    /// not put a pass off by more than a period.
+    /// The time until the next pass. An unfinished pass resumes immediately. The delay never exceeds one period, even
+    /// if the wall clock was set back.
     pub(crate) fn rest(&self, position: &Position, now: WallTime) -> Duration {
         let (Some(began), None) = (position.began, position.after) else { return Duration::ZERO };
         if !position.finished {
@@ -78,10 +76,10 @@ impl ScrubConfig {
     }
 }
 
-/// Keeps a pass to its pace. What a read took counts, so a slow device is not waited for twice.
+/// Limits the read rate. Time spent reading counts toward the delay.
 #[derive(Debug)]
 pub(crate) struct Pace {
-    /// When what was read so far should have been read, at this pace.
+    /// The time at which the bytes read so far would be due at the configured rate.
     due: Duration,
 }
 
@@ -90,16 +88,16 @@ impl Pace {
         Self { due: now }
     }
 
-    /// How long to wait after reading so many bytes.
+    /// Accounts for `bytes` and returns how long to wait.
     pub(crate) fn after(&mut self, bytes: u64, bytes_per_second: u64, now: Duration) -> Duration {
-        assert!(bytes_per_second > 0, "a pass goes on");
-        // Time that was lost is not made up for by reading faster than the pace.
+        assert!(bytes_per_second > 0, "the rate must be positive");
+        // Do not make up for a long delay by exceeding the rate.
         self.due = self.due.max(now.saturating_sub(BEHIND_MAX)) + took(bytes, bytes_per_second);
         self.due.saturating_sub(now)
     }
 }
 
-/// So much of a delay may be caught up with.
+/// The longest delay that may be made up for.
 const BEHIND_MAX: Duration = Duration::from_secs(1);
 
 fn took(bytes: u64, bytes_per_second: u64) -> Duration {
@@ -107,22 +105,20 @@ fn took(bytes: u64, bytes_per_second: u64) -> Duration {
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
-/// How far a scrub is and what it found.
+/// The position and results of a scrub pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ScrubProgress {
-    /// The number of the pass under way, or of the last one; the first is 1, and 0 means that none was begun yet.
+    /// The current or last pass, counted from 1. It is 0 before the first pass.
     pub pass: u64,
-    /// When it began.
     pub began: Option<WallTime>,
-    /// Whether it came to the end.
     pub finished: bool,
-    /// Up to where it is; none at the beginning and the end.
+    /// The last chunk checked. `None` at the start and at the end of a pass.
     pub after: Option<ChunkName>,
-    /// Chunks read back in this pass.
+    /// The number of chunks checked in this pass.
     pub chunks: u64,
-    /// What they take.
+    /// Their stored size.
     pub bytes: u64,
-    /// Chunks of this pass that were not sound or could not be read.
+    /// The number of chunks in this pass that were corrupt or unreadable.
     pub damaged: u64,
 }
 

@@ -1,21 +1,21 @@
-//! What a drive can say about itself, in figures.
+//! Drive statistics.
 
 use cairn_core::latency::{Histogram, Latencies};
 use cairn_journal::Usage;
 
 use crate::scrub::ScrubProgress;
 
-/// Where the bytes of the chunk journal are. Always `live_bytes + dead_bytes + free_bytes` is what the filesystem has given
-/// to it, and `punched_bytes` what it was given back.
+/// The space usage of the chunk journal. `live_bytes + dead_bytes + free_bytes` equals the space allocated in the file
+/// system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Accounts {
-    /// Chunks that are there, with their heads and padding.
+    /// Stored chunks, including their heads and padding.
     pub live_bytes: u64,
-    /// What serves nobody: headers and footers, damaged records, and what was deleted and could not be given back.
+    /// Segment headers and footers, damaged records, and deleted data that could not be reclaimed.
     pub dead_bytes: u64,
-    /// Set aside and not yet written.
+    /// Preallocated and not yet written.
     pub free_bytes: u64,
-    /// Deleted and given back while their segments are still there.
+    /// Holes punched in segments that still exist.
     pub punched_bytes: u64,
 }
 
@@ -27,49 +27,44 @@ impl From<Usage> for Accounts {
             free_bytes: usage.unused_bytes,
             punched_bytes: usage.punched_bytes,
         };
-        assert_eq!(accounts.allocated_bytes(), usage.allocated_bytes(), "every byte is in one account");
+        assert_eq!(accounts.allocated_bytes(), usage.allocated_bytes(), "all allocated bytes are accounted for");
         accounts
     }
 }
 
 impl Accounts {
-    /// What the filesystem has given.
     pub fn allocated_bytes(&self) -> u64 {
         self.live_bytes + self.dead_bytes + self.free_bytes
     }
 }
 
-/// What is on its way to or from the drive at the moment.
+/// The current queue depths of a drive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Load {
     /// Bytes queued for the writer or being written.
     pub queued_bytes: u64,
-    /// Puts that wait for room in that queue.
+    /// Puts waiting for space in the write queue.
     pub puts_waiting: usize,
-    /// Reads that are at the device.
+    /// Reads in progress on the device.
     pub reads_under_way: usize,
-    /// Reads that wait for their turn.
+    /// Reads waiting for admission.
     pub reads_waiting: usize,
 }
 
-/// Everything at once. Each figure is exact; together they are as close as reading one after the other allows.
+/// A drive's statistics. Each value is exact, but they are not read atomically together.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DriveStats {
-    /// Chunks that are there.
     pub chunks: u64,
-    /// Where the bytes are.
     pub accounts: Accounts,
-    /// Reads and writes that failed since the start.
+    /// Failed reads and writes since the drive was opened.
     pub errors: u64,
-    /// What is under way.
     pub load: Load,
-    /// How long things take.
     pub latencies: Latencies,
-    /// How far the scrub is; none where none was started.
+    /// `None` if no scrub pass has started.
     pub scrub: Option<ScrubProgress>,
 }
 
-/// How long a drive's operations take.
+/// Latency histograms by operation.
 #[derive(Debug, Default)]
 pub(crate) struct Tempo {
     pub(crate) put: Histogram,

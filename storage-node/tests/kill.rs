@@ -1,9 +1,9 @@
-//! Kill -9 in the midst of puts and deletes, over and over, on a real process that writes to a real disk.
+//! Repeatedly sends SIGKILL to a real process that is putting and deleting chunks on a real disk.
 //!
-//! The process is this test once more, told by its environment to write and to say what was acknowledged. Whatever moment it
-//! is killed at: what it said is there, what it deleted is not, and nothing that is there is torn.
+//! The child is this test binary, selected by environment variables, and prints each acknowledgement. After each kill,
+//! acknowledged puts must exist, acknowledged deletes must not, and every chunk must be intact.
 
-#![allow(clippy::unwrap_used, reason = "a test says what it expects by failing")]
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -24,7 +24,7 @@ use rand::{RngExt as _, SeedableRng as _};
 const DIRECTORY: &str = "CAIRN_KILL_DIRECTORY";
 const SEED: &str = "CAIRN_KILL_SEED";
 
-/// Small segments, so that kills also meet sealing and rolling.
+/// Uses small segments, so that kills also interrupt sealing and segment creation.
 fn options() -> DriveOptions {
     DriveOptions { segment_bytes: Some(1 << 20), reserve_bytes: Some(0), ..DriveOptions::default() }
 }
@@ -34,7 +34,7 @@ fn open(path: &Path) -> Arc<Drive> {
     Drive::open(Arc::new(dir), &options(), SystemClock::start(), SystemEntropy::shared()).unwrap()
 }
 
-/// The length that belongs to a number, the same in both processes.
+/// The length of chunk `counter`, which both processes compute.
 fn length(counter: u64) -> usize {
     match counter % 16 {
         0 => 300_000,
@@ -47,7 +47,7 @@ fn chunk(counter: u64) -> ChunkName {
     name(counter, (counter % 6) as u8)
 }
 
-/// What the child does, for ever; in any other process it does nothing.
+/// The body of the child process, which runs until it is killed. It does nothing in a normal test run.
 #[test]
 fn writer() {
     let Some(path) = std::env::var_os(DIRECTORY).map(PathBuf::from) else { return };
@@ -55,7 +55,7 @@ fn writer() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
     runtime.block_on(async {
         let drive = open(&path);
-        // A line is written whole: a kill cuts between two, and what was said was true.
+        // Each line is one write, so a kill never truncates it.
         let say = |line: String| std::io::stdout().write_all(line.as_bytes()).unwrap();
         let tasks: Vec<_> = (0..8u64)
             .map(|task| {
@@ -92,11 +92,11 @@ enum Fate {
     Unknown,
 }
 
-/// How long a child may say nothing: it opens a small drive or waits for one sync.
+/// The longest wait for output. The child only opens a small drive or waits for one sync.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Lets a child write until it has acknowledged so much, and kills it; adds what it said. Gives the number of its
-/// acknowledgements.
+/// Runs a child until it has printed `until` acknowledgements and kills it. Updates `known` and returns the total
+/// number of acknowledgements.
 fn live(path: &Path, seed: u64, until: usize, known: &mut BTreeMap<u64, Fate>) -> usize {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "writer", "--nocapture", "--test-threads", "1"])
@@ -126,7 +126,7 @@ fn live(path: &Path, seed: u64, until: usize, known: &mut BTreeMap<u64, Fate>) -
             Ok(line) => acknowledged += hear(&line),
             Err(error) => {
                 child.kill().unwrap();
-                panic!("the child says nothing more after {acknowledged} acknowledgements: {error}");
+                panic!("no output from the child after {acknowledged} acknowledgements: {error}");
             }
         }
     }
@@ -138,11 +138,11 @@ fn live(path: &Path, seed: u64, until: usize, known: &mut BTreeMap<u64, Fate>) -
 }
 
 #[test]
-fn what_was_acknowledged_survives_kill_9() {
+fn acknowledged_operations_survive_sigkill() {
     let rounds = if std::env::var_os("CAIRN_LONG").is_some_and(|value| value == "1") { 200 } else { 20 };
     let seed = std::env::var("CAIRN_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed: u64 = seed.unwrap_or_else(|| u64::from(std::process::id()));
-    println!("CAIRN_SEED={seed} chooses the same moments again, as far as a machine is the same twice");
+    println!("replay with CAIRN_SEED={seed} (timing may differ)");
     let mut random = StdRng::seed_from_u64(seed);
     let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let path = home.path().join("drive");
@@ -169,7 +169,7 @@ fn what_was_acknowledged_survives_kill_9() {
             for (&counter, fate) in &mut known {
                 match (*fate, there.contains_key(&chunk(counter))) {
                     (Fate::Stored, false) => panic!("round {round}: {counter:x} was acknowledged and is lost"),
-                    (Fate::Deleted, true) => panic!("round {round}: {counter:x} was deleted and is back"),
+                    (Fate::Deleted, true) => panic!("round {round}: {counter:x} was deleted but reappeared"),
                     (_, true) => {
                         assert_holds(&*drive, &record(chunk(counter), length(counter))).await;
                         *fate = Fate::Stored;
@@ -177,8 +177,8 @@ fn what_was_acknowledged_survives_kill_9() {
                     (_, false) => *fate = Fate::Deleted,
                 }
             }
-            assert!(there.len() <= known.len(), "round {round}: nothing is there that nobody put");
-            // So that verifying stays quick; every other round ends politely, the others like the child.
+            assert!(there.len() <= known.len(), "round {round}: unexpected chunks exist");
+            // Delete most chunks to keep verification fast. Only every other round closes the drive cleanly.
             let stored: Vec<u64> = known.iter().filter(|(_, fate)| **fate == Fate::Stored).map(|(&c, _)| c).collect();
             for &counter in stored.iter().rev().skip(40) {
                 assert!(drive.delete(chunk(counter)).await.unwrap());
@@ -189,5 +189,5 @@ fn what_was_acknowledged_survives_kill_9() {
             }
         });
     }
-    println!("{acknowledged} acknowledgements were held against the drive");
+    println!("verified {acknowledged} acknowledgements");
 }

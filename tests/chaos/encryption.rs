@@ -88,7 +88,7 @@ async fn a_cluster_goes_over_to_tls_between_its_nodes_while_clients_write() {
     // Whoever has the secret, and no certificate, stays outside.
     let join = format!("cairn join /srv/disk-1 --listen 10.0.0.4:7000 --token {token}");
     let (said, code) = site.run("four", &join);
-    assert!(code == 1 && said.contains("takes TLS only") && said.trim().lines().count() == 1, "{said}");
+    assert!(code == 1 && said.contains("requires TLS") && said.trim().lines().count() == 1, "{said}");
     site.must("four", &format!("{join} {FILES}"));
     site.start("four");
     let nodes: serde_json::Value = serde_json::from_str(&site.must("four", "cairn node ls --json")).unwrap();

@@ -127,7 +127,7 @@ async fn a_drive_whose_chunks_cannot_be_opened_does_not_stop_the_others() {
     memory.verify(&server.s3()).await;
     memory.write(&server.s3(), &mut generator, 4, 10).await;
     let (said, _) = server.ask(&["status"]);
-    assert!(said.contains("drive-2") && said.contains("cannot be opened"), "{said}");
+    assert!(said.contains("drive-2") && said.contains("cannot open"), "{said}");
     launch = server.stop().0;
 
     // Put right by hand, it is as if nothing had been.

@@ -1,5 +1,5 @@
-//! What the network between nodes costs: chunks put and fetched over loopback, and small calls. Both ends are in this
-//! process, the store keeps nothing, so what is measured is the wire: hyper, tags, the check of arriving chunks.
+//! Benchmarks of the inter-node protocol over loopback: chunk puts, chunk gets and small calls. Both ends run in this
+//! process and the store does no I/O, so the cost measured is that of hyper, MACs and chunk verification.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -23,17 +23,17 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use tokio::runtime::Runtime;
 
-/// The allocator that the server runs with: messages are made of large buffers that come and go.
+/// The same allocator as the server, since messages allocate and free large buffers.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const DRIVE: DriveId = DriveId(1);
 const OWNER: NodeId = NodeId(2);
 
-/// Callers at a time: enough that one waits while another's bytes move.
+/// Enough concurrent callers to keep the connection busy.
 const CROWD: usize = 8;
 
-/// Takes everything and keeps the last of it.
+/// A store that accepts every chunk and retains only the first.
 #[derive(Debug, Default)]
 struct Memory {
     last: Mutex<Option<(Arc<ChunkHead>, Bytes)>>,
@@ -41,7 +41,7 @@ struct Memory {
 
 impl Memory {
     fn last(&self) -> (Arc<ChunkHead>, Bytes) {
-        self.last.lock().expect("nobody panics").clone().expect("something was put")
+        self.last.lock().expect("no task panicked").clone().expect("a chunk was stored")
     }
 }
 
@@ -51,7 +51,7 @@ impl ChunkStore for Memory {
     }
 
     fn put(&self, chunk: ChunkRecord) -> BoxFuture<'_, Result<(), ChunkError>> {
-        let mut last = self.last.lock().expect("nobody panics");
+        let mut last = self.last.lock().expect("no task panicked");
         if last.is_none() {
             *last = Some((chunk.head, Bytes::from(chunk.body.concat())));
         }
@@ -113,15 +113,15 @@ fn record(length: usize) -> ChunkRecord {
     ChunkRecord { head: Arc::new(ChunkHead::seal(name, geometry, 65_536, WallTime(1), &body)), body }
 }
 
-/// What this process has used of its processors, in clock ticks of which there are a hundred a second.
+/// CPU time used by this process. `/proc` reports it in ticks of 10 ms.
 fn cpu() -> Duration {
-    let stat = std::fs::read_to_string("/proc/self/stat").expect("Linux says what was used");
+    let stat = std::fs::read_to_string("/proc/self/stat").expect("/proc/self/stat is readable");
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok()).expect("a number of ticks");
     Duration::from_millis((ticks(11) + ticks(12)) * 10)
 }
 
-/// Runs something for a while and prints GB/s and processor seconds for each GB, which criterion does not count.
+/// Prints throughput and CPU seconds per GB, which criterion does not measure.
 fn cost<F: Future>(what: &str, runtime: &Runtime, bytes_each: usize, run: impl Fn() -> F) {
     let (begun, used_before) = (Instant::now(), cpu());
     let mut bytes = 0;
@@ -164,7 +164,7 @@ fn chunks(c: &mut Criterion) {
     }
 }
 
-/// The same bytes through a bare socket, for comparison: what the machine charges before any of our code has run.
+/// Baseline: the same bytes over a raw TCP socket.
 fn bare(_: &mut Criterion) {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     const LENGTH: usize = 1 << 20;
@@ -187,7 +187,7 @@ fn bare(_: &mut Criterion) {
             moved += LENGTH;
         }
         drop(sender);
-        reading.await.expect("nobody panics");
+        reading.await.expect("no task panicked");
     });
     let (elapsed, used, gb) = (begun.elapsed(), cpu() - used_before, moved as f64 / 1e9);
     println!("a bare socket: {:.2} GB/s, {:.2} cpu-s/GB", gb / elapsed.as_secs_f64(), used.as_secs_f64() / gb);

@@ -1,4 +1,4 @@
-//! A call to another node, and what can come of it.
+//! The types of a remote procedure call: target, request, response and error.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -13,12 +13,11 @@ use crate::message::Payload;
 use crate::outbound::TooLong;
 use crate::service::{Declined, Method, ServiceId};
 
-/// Who is called.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Target {
-    /// A node, at the address that was last set for it.
+    /// A node, at its most recently set address.
     Node(NodeId),
-    /// Whoever of our cluster is at an address: for a node that joins, and for gossip.
+    /// Any node of this cluster at the given address. Used for joining and for gossip.
     At(SocketAddr),
 }
 
@@ -37,26 +36,21 @@ impl fmt::Display for Target {
     }
 }
 
-/// What is asked.
+/// An outgoing request.
 #[derive(Debug)]
 pub struct Call {
-    /// Whom.
     pub service: ServiceId,
-    /// What.
     pub method: Method,
-    /// The arguments.
+    /// The encoded arguments.
     pub head: Bytes,
-    /// What goes with them.
     pub body: Payload,
 }
 
 impl Call {
-    /// A call whose arguments are all there is to it.
     pub fn new(service: ServiceId, method: Method, head: impl Into<Bytes>) -> Self {
         Self { service, method, head: head.into(), body: Payload::empty() }
     }
 
-    /// The same call with bytes beside its arguments.
     #[must_use]
     pub fn with_body(mut self, body: Payload) -> Self {
         self.body = body;
@@ -64,51 +58,44 @@ impl Call {
     }
 }
 
-/// What was answered.
 #[derive(Debug)]
 pub struct Answer {
-    /// By whom; proven.
+    /// The authenticated sender.
     pub from: NodeId,
-    /// The result.
     pub head: Bytes,
-    /// What came with it.
     pub body: Payload,
 }
 
-/// Why there is no answer. [`Self::may_have_happened`] tells the two kinds apart that matter.
+/// Why a call failed. Only `ConnectionLost` and `TimedOut` leave the outcome unknown; in all other cases the peer did
+/// not execute the call. See [`Self::may_have_happened`].
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum CallError {
-    /// No address is known for the node. Wait until it was heard of.
     #[error("no address is known for {0}")]
     Unknown(Target),
-    /// It could not be reached. Nothing was done; ask another, or try again.
-    #[error("{0} cannot be reached: {1}")]
+    #[error("{0} is unreachable: {1}")]
     Unreachable(Target, Arc<str>),
-    /// It could not be reached a moment ago and is not tried again before this has passed. Nothing was done.
-    #[error("{0} could not be reached a moment ago")]
+    /// A recent connection attempt failed. The next one is allowed after the given duration.
+    #[error("{0} is unreachable: a recent connection attempt failed")]
     Resting(Target, Duration),
-    /// It will not talk to us. Nothing was done.
-    #[error("{0} refuses: {1}")]
+    /// The peer rejected the handshake.
+    #[error("{0} rejected the connection: {1}")]
     Refused(Target, Refusal),
-    /// It did not take the call on. Nothing was done.
-    #[error("{0} declines: {1}")]
+    #[error("{0} declined the request: {1}")]
     Declined(Target, Declined),
-    /// All connections of the class stayed taken until patience ended. Nothing was done.
-    #[error("all connections to {0} are taken")]
+    /// No connection of the class became free before the deadline.
+    #[error("all connections to {0} are in use")]
     Crowded(Target),
-    /// The call is too long. Nothing was done; a mistake of the caller.
+    /// The request exceeds a size limit, which is a bug in the caller.
     #[error(transparent)]
     TooLong(#[from] TooLong),
-    /// The connection broke after the call was on its way. It may have happened.
-    #[error("the connection to {0} broke: {1}")]
+    #[error("connection to {0} lost: {1}")]
     Lost(Target, Arc<str>),
-    /// No answer came in time. It may have happened.
-    #[error("{0} did not answer within {1:?}")]
+    #[error("{0} did not respond within {1:?}")]
     Late(Target, Duration),
 }
 
 impl CallError {
-    /// Whether the call may have taken effect although no answer came.
+    /// Whether the peer may have executed the call although no response arrived.
     pub const fn may_have_happened(&self) -> bool {
         matches!(self, Self::Lost(..) | Self::Late(..))
     }

@@ -1,14 +1,14 @@
-//! A drive of another node, behind the same trait as one of our own.
+//! Remote access to drives: a client that implements `ChunkStore`, and the service behind it.
 //!
 //! ```text
 //! RemoteDrive --- put, get, read back: bulk ----------> ChunkService --> Drives --> the drive
 //!     |       --- head, delete, list, digest, health: control --> |
-//!     +--- what the drive last said of its health <---------------+  (beside every answer that may change it)
+//!     +--- latest health report <---------------------------------+  (attached to responses that may change it)
 //! ```
 //!
-//! Chunk bytes travel outside the message's tag, because the chunk's head, which is under it, holds the hash of every
-//! block. A put is checked by the node that takes it, before its drive sees it; what a get brings is checked by the
-//! reader, as always. So no byte is hashed twice.
+//! Chunk data is not covered by the message MAC. The chunk head is, and it contains the hash of every block. The
+//! receiving node verifies a put before passing it to the drive, and the reader verifies a get as it does for a local
+//! drive. This avoids hashing any byte twice.
 
 mod client;
 mod health;

@@ -1,24 +1,22 @@
-//! Which kind of traffic a connection carries. Kinds never share one, so that a chunk on its way delays no heartbeat.
+//! Traffic classes. Classes never share a connection, so a chunk transfer cannot delay a heartbeat.
 
 use std::fmt;
 
-/// A kind of traffic. Each has connections of its own, and its own bound on how many.
+/// A traffic class, with its own connections and connection limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Class {
-    /// Votes, heartbeats and log entries: small, and late is as bad as lost.
+    /// Votes, heartbeats and log entries, which are small and latency-sensitive.
     Raft = 1,
-    /// Everything else that is small: gossip, heads of chunks, deletes, listings, health.
+    /// Other small messages: gossip, chunk heads, deletes, listings and health reports.
     Control = 2,
     /// Chunks and snapshots.
     Bulk = 3,
 }
 
 impl Class {
-    /// All of them.
     pub const ALL: [Self; 3] = [Self::Raft, Self::Control, Self::Bulk];
 
-    /// The inverse of `as u8`.
     pub const fn from_byte(byte: u8) -> Option<Self> {
         match byte {
             1 => Some(Self::Raft),
@@ -28,13 +26,13 @@ impl Class {
         }
     }
 
-    /// Its place in an array with one element for each class.
+    /// The index into a per-class array.
     pub const fn index(self) -> usize {
         self as usize - 1
     }
 
-    /// How many connections one process opens to one peer; each carries one call at a time. Raft has one lane for each
-    /// peer and a few calls beside it. 32 chunks at a time fill any network that two machines share.
+    /// The most connections that a process opens to one peer. Each carries one call at a time. Raft needs one lane per
+    /// peer and a few additional calls; 32 concurrent chunks saturate the link between two machines.
     pub const fn calls_max(self) -> usize {
         match self {
             Self::Raft => 8,
@@ -43,8 +41,8 @@ impl Class {
         }
     }
 
-    /// How many connections one process accepts from one peer: twice as many, because after a broken network the dead
-    /// ones are still counted when their successors come.
+    /// The most connections that a process accepts from one peer. This is twice [`Self::calls_max`], because after a
+    /// network failure the dead connections are still counted when their replacements arrive.
     pub const fn accepted_max(self) -> usize {
         2 * self.calls_max()
     }

@@ -1,9 +1,9 @@
-//! The calling end: connections to peers, kept and used again.
+//! The RPC client.
 //!
-//! - [`pool`]: who is where, how many connections of each class, what is done with one that breaks
-//! - [`lane`]: one connection of one's own, so that calls arrive in the order in which they were made
-//! - `connection`: one greeted connection, one call at a time
-//! - `backoff`: when a peer that could not be reached is tried again
+//! - [`pool`]: peer addresses and reusable connections, limited per class
+//! - [`lane`]: a dedicated connection that delivers calls in order
+//! - `connection`: one authenticated connection, with one call at a time
+//! - `backoff`: the delay before reconnecting to an unreachable peer
 
 mod backoff;
 mod connection;

@@ -1,17 +1,17 @@
-//! How two nodes prove to each other that they have the cluster's secret, before anything else is said. Pure: bytes in,
-//! bytes or a verdict out; `greeting/exchange.rs` moves them. The layout is in `docs/formats/wire.md`.
+//! The handshake, in which two nodes prove to each other that they know the cluster secret. This module does no I/O;
+//! `handshake/exchange.rs` drives it over a stream. See `docs/formats/wire.md` for the layout.
 //!
 //! ```text
-//! caller                                   answerer
-//!   hello: version, class, ids, nonce  ->    tag wrong: closed without a byte
-//!                                      <-  welcome: version, id, nonce; or refusal: why
-//!   proof                              ->    wrong: closed
-//!   requests                           <->   answers, under keys made of both nonces and both ids
+//! initiator                                responder
+//!   hello: version, class, ids, nonce  ->    invalid MAC: close silently
+//!                                      <-  welcome: version, id, nonce; or rejection: reason
+//!   proof                              ->    invalid: close
+//!   requests                           <->   responses, with keys derived from both nonces and both ids
 //! ```
 //!
-//! The hello carries a tag under the cluster's key, so a stranger hears nothing at all. Whoever repeats an old hello hears
-//! a welcome, and cannot prove anything with it: the proof needs a key in which the new nonce is. Neither a clock nor a
-//! store of nonces is needed for that.
+//! The hello is authenticated with the cluster key, so an unauthenticated peer never receives a byte. A replayed hello
+//! does receive a welcome, but the attacker cannot produce the proof, whose key depends on the responder's new nonce.
+//! Replay protection therefore needs neither a clock nor a nonce cache.
 
 mod exchange;
 pub mod keyring;
@@ -28,14 +28,13 @@ pub use keyring::{GreetingKey, Keyring};
 use crate::class::Class;
 use crate::seal::Keys as SessionKeys;
 
-/// The version of everything that is said between nodes.
+/// The version of the inter-node protocol.
 pub const WIRE_VERSION: u16 = 1;
 
-/// How long a greeting is, in this version and in every later one: a node that is asked in a newer version can still
-/// check who asks, and say which version it knows.
+/// The length of a handshake message. It is fixed for all versions, so that a node can authenticate a hello of a newer
+/// version and reply with the version it supports.
 pub const GREETING_BYTES: usize = 96;
 
-/// How long the caller's proof is.
 pub const PROOF_BYTES: usize = 32;
 
 const MAGIC: [u8; 8] = *b"CairnNet";
@@ -46,10 +45,10 @@ const HELLO: u8 = 1;
 const WELCOME: u8 = 2;
 const REFUSAL: u8 = 3;
 
-/// Random bits of one end for one connection, never used twice.
+/// A random value chosen by one side for one connection.
 pub type Nonce = [u8; NONCE_BYTES];
 
-/// What a node must have to talk to others: made of the cluster's secret and its id. Wiped when it is dropped.
+/// The key that authenticates connections, derived from the cluster secret and the cluster id. Zeroized on drop.
 #[derive(Clone, Zeroize, ZeroizeOnDrop)]
 pub struct ConnectionKey {
     root: [u8; 32],
@@ -57,7 +56,7 @@ pub struct ConnectionKey {
 }
 
 impl ConnectionKey {
-    /// Derives it. Nodes of two clusters cannot talk even where an operator gave both one secret.
+    /// The cluster id keeps two clusters apart even if they were given the same secret.
     pub fn derive(secret: &[u8; 32], cluster: ClusterId) -> Self {
         let mut material = [0; 48];
         material[..32].copy_from_slice(secret);
@@ -68,12 +67,12 @@ impl ConnectionKey {
         Self { root, greeting }
     }
 
-    /// By what it is recognised when it is accepted no more.
+    /// The part of the key that is retained after rotation, to recognize peers that still use it.
     pub fn greeting(&self) -> &GreetingKey {
         &self.greeting
     }
 
-    /// The keys of one connection, known only to who has the secret and saw both greetings.
+    /// Derives the keys of one connection from the secret and both handshake messages.
     fn session(&self, hello: &[u8; GREETING_BYTES], welcome: &[u8; GREETING_BYTES]) -> SessionKeys {
         let mut session = Hasher::new_keyed(&self.root);
         session.update(hello).update(welcome);
@@ -87,86 +86,77 @@ impl fmt::Debug for ConnectionKey {
     }
 }
 
-/// Why a node that we can trust will not talk on this connection.
+/// Why an authenticated peer rejected a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The caller speaks a version that the answerer does not know. Bring the older of the two up to date.
     #[error(
-        "it speaks version {answerer} of the protocol between nodes, and the caller version {caller}: upgrade the earlier of the two"
+        "it uses inter-node protocol version {responder} and the caller uses version {caller}; upgrade the \
+         older node"
     )]
     Version {
-        /// What the answerer knows.
-        answerer: u16,
-        /// What the caller asked in.
+        responder: u16,
         caller: u16,
     },
-    /// Another node lives at this address now. Look the address up again.
+    /// The caller should look up the node's address again.
     #[error("the caller expected a different node at this address, which now belongs to node {0}")]
     WrongNode(NodeId),
-    /// Too many connections of this class come from the caller already. Try again later.
-    #[error("it has too many connections from this node")]
+    #[error("too many connections from this node")]
     Full,
-    /// The cluster has changed its secret, and the caller has one from before. Bring it the new one.
     #[error(
-        "the cluster has changed its secret, and this one is from before: `cairn node token` prints what holds the new one"
+        "the cluster has changed its secret and this one is no longer valid; get a new token with `cairn \
+         node token`"
     )]
     OldSecret,
 }
 
-/// Why no connection came of a greeting.
+/// Why a handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub enum GreetError {
-    /// The other end closed without a word: it is no node, does not accept our secret, or wants TLS. Check address and secret.
     #[error(
-        "the other end closed without a word: it is no node of this cluster, has another secret, or takes TLS only"
+        "the peer closed the connection during the handshake: it is not a node of this cluster, has another \
+         secret, or requires TLS"
     )]
     Silence,
-    /// What came is no greeting, or is not under our secret. On the accepting side: a stranger. Nothing was answered.
+    /// The message is invalid or fails authentication. No reply was sent.
     #[error("{0}")]
     Stranger(&'static str),
-    /// A node of our cluster will not talk.
-    #[error("node {from} refuses: {refusal}")]
+    #[error("node {from} rejected the connection: {refusal}")]
     Refused {
-        /// Which node.
         from: NodeId,
-        /// Why.
         refusal: Refusal,
     },
-    /// The address is our own, or somebody plays our own words back to us. Nothing to talk about.
-    #[error("this node was greeted by itself")]
+    /// The address is this node's own, or an attacker reflected this node's hello.
+    #[error("this node connected to itself")]
     Myself,
-    /// The greeting took too long. Try again.
     #[error("the connection timed out")]
     Late,
-    /// The stream broke. Try again.
-    #[error("the connection broke: {0}")]
+    #[error("connection failed: {0}")]
     Broken(#[from] std::io::Error),
 }
 
-/// What one end knows after a greeting that went well.
+/// The result of a successful handshake.
 #[derive(Debug)]
 pub(crate) struct Greeted {
     pub peer: NodeId,
     pub class: Class,
     pub keys: SessionKeys,
-    /// Under which of the cluster's keys.
     pub under: GreetingKey,
 }
 
-/// The fields of a greeting, before anybody believed them.
+/// The fields of a handshake message, not yet validated.
 #[derive(Debug, Clone, Copy)]
 struct Fields {
     version: u16,
     kind: u8,
     detail: u8,
     sender: NodeId,
-    /// 0 is nobody's id: whoever is there.
+    /// `ANY_NODE` if the initiator accepts any node of the cluster.
     receiver: NodeId,
     nonce: Nonce,
 }
 
 impl Fields {
-    /// The bytes with a tag over `before` (the hello that is answered) and themselves.
+    /// Encodes the message with a MAC over `before` (the hello being answered, if any) and the fields.
     fn encode(&self, key: &GreetingKey, before: &[u8]) -> [u8; GREETING_BYTES] {
         let mut bytes = [0; GREETING_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
@@ -181,16 +171,16 @@ impl Fields {
         bytes
     }
 
-    /// Checks magic and tag, and nothing else: later versions keep these fields, and may give meaning to others.
+    /// Checks only the magic and the MAC. Later versions keep these fields but may use the reserved bytes.
     fn decode(key: &GreetingKey, before: &[u8], bytes: &[u8; GREETING_BYTES]) -> Result<Self, GreetError> {
         if bytes[..8] != MAGIC {
-            return Err(GreetError::Stranger("what came is no greeting of a node"));
+            return Err(GreetError::Stranger("not a Cairn handshake message"));
         }
         let mut found = [0; 32];
         found.copy_from_slice(&bytes[TAG_AT..]);
-        // The comparison of this type takes the same time wherever the two differ.
+        // `blake3::Hash` compares in constant time.
         if tag(key, before, bytes) != blake3::Hash::from_bytes(found) {
-            return Err(GreetError::Stranger("a greeting that is not under this cluster's secret"));
+            return Err(GreetError::Stranger("the handshake is not authenticated with this cluster's secret"));
         }
         let eight = |at: usize| {
             let mut eight = [0; 8];
@@ -218,7 +208,7 @@ fn tag(key: &GreetingKey, before: &[u8], bytes: &[u8; GREETING_BYTES]) -> blake3
 
 const NOBODY: NodeId = NodeId(0);
 
-/// The end that opened the connection.
+/// The side that opened the connection.
 #[derive(Debug)]
 pub(crate) struct Caller {
     me: NodeId,
@@ -229,7 +219,7 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    /// Begins. `expected` is who should answer; `None`: whoever is there, as when a node joins and knows addresses only.
+    /// `expected` is the node that must respond. `None` accepts any node, as when joining with only an address.
     pub(crate) fn new(
         key: &ConnectionKey,
         me: NodeId,
@@ -243,12 +233,11 @@ impl Caller {
         Self { me, expected, class, version, hello: fields.encode(&key.greeting, &[]) }
     }
 
-    /// What is sent first.
     pub(crate) fn hello(&self) -> &[u8; GREETING_BYTES] {
         &self.hello
     }
 
-    /// Judges the answer. The proof is sent next, and requests may follow it at once.
+    /// Validates the responder's message and returns the proof to send. Requests may follow the proof immediately.
     pub(crate) fn on_answer(
         self,
         key: &ConnectionKey,
@@ -258,19 +247,19 @@ impl Caller {
         let refused = |refusal| Err(GreetError::Refused { from: answer.sender, refusal });
         if answer.kind == REFUSAL {
             return match answer.detail {
-                1 => refused(Refusal::Version { answerer: answer.version, caller: self.version }),
+                1 => refused(Refusal::Version { responder: answer.version, caller: self.version }),
                 2 => refused(Refusal::WrongNode(answer.sender)),
                 3 => refused(Refusal::Full),
                 4 => Err(GreetError::Myself),
                 5 => refused(Refusal::OldSecret),
-                _ => Err(GreetError::Stranger("a refusal for a reason that this release does not know")),
+                _ => Err(GreetError::Stranger("the handshake was rejected for a reason unknown to this release")),
             };
         }
         if answer.kind != WELCOME || answer.receiver != self.me {
-            return Err(GreetError::Stranger("an answer that is no welcome to this node"));
+            return Err(GreetError::Stranger("the handshake response is not a welcome addressed to this node"));
         }
         if answer.version != self.version {
-            return refused(Refusal::Version { answerer: answer.version, caller: self.version });
+            return refused(Refusal::Version { responder: answer.version, caller: self.version });
         }
         if self.expected.is_some_and(|expected| expected != answer.sender) {
             return refused(Refusal::WrongNode(answer.sender));
@@ -284,24 +273,24 @@ impl Caller {
     }
 }
 
-/// The end that was called, while it waits for the proof.
+/// The side that accepted the connection, while it waits for the proof.
 #[derive(Debug)]
 pub(crate) struct Answerer {
     greeted: Greeted,
     welcome: [u8; GREETING_BYTES],
 }
 
-/// What comes of a hello.
 #[derive(Debug)]
 pub(crate) enum OnHello {
     /// Send the welcome and wait for the proof.
     Welcome(Answerer),
-    /// Send this and close. The caller has the secret, so it may know why.
+    /// Send these bytes and close. The initiator is authenticated, so it may learn the reason.
     Refuse([u8; GREETING_BYTES], GreetError),
 }
 
 impl Answerer {
-    /// Judges a hello. An error means: close without a byte. `full` says whether a caller has too many connections.
+    /// Validates a hello. On error, close the connection without replying. `full` reports whether a peer has reached
+    /// its connection limit.
     pub(crate) fn on_hello(
         key: &ConnectionKey,
         me: NodeId,
@@ -311,7 +300,7 @@ impl Answerer {
     ) -> Result<OnHello, GreetError> {
         let hello = Fields::decode(&key.greeting, &[], bytes)?;
         if hello.kind != HELLO {
-            return Err(GreetError::Stranger("the first greeting is no hello"));
+            return Err(GreetError::Stranger("the first handshake message is not a hello"));
         }
         let answer = |kind, detail| {
             let fields = Fields { version: WIRE_VERSION, kind, detail, sender: me, receiver: hello.sender, nonce };
@@ -322,7 +311,7 @@ impl Answerer {
             Ok(OnHello::Refuse(answer(REFUSAL, reason), error))
         };
         if hello.version != WIRE_VERSION {
-            return refuse(1, Refusal::Version { answerer: WIRE_VERSION, caller: hello.version });
+            return refuse(1, Refusal::Version { responder: WIRE_VERSION, caller: hello.version });
         }
         if hello.sender == me {
             return Ok(OnHello::Refuse(answer(REFUSAL, 4), GreetError::Myself));
@@ -330,7 +319,7 @@ impl Answerer {
         if hello.receiver != NOBODY && hello.receiver != me {
             return refuse(2, Refusal::WrongNode(me));
         }
-        let class = Class::from_byte(hello.detail).ok_or(GreetError::Stranger("a hello for no class of traffic"))?;
+        let class = Class::from_byte(hello.detail).ok_or(GreetError::Stranger("the hello has an unknown traffic class"))?;
         if full(hello.sender, class) {
             return refuse(3, Refusal::Full);
         }
@@ -340,7 +329,7 @@ impl Answerer {
         Ok(OnHello::Welcome(Self { greeted: Greeted { peer: hello.sender, class, keys, under }, welcome }))
     }
 
-    /// Judges a hello by all keys that there are: whoever comes with one from before is told so, and nothing more.
+    /// Validates a hello against all known keys. A peer that uses a retired key receives only a rejection that says so.
     pub(crate) fn on_hello_under(
         keys: &keyring::Keys,
         me: NodeId,
@@ -353,7 +342,7 @@ impl Answerer {
             return Self::on_hello(key, me, nonce, bytes, full);
         }
         let Some(old) = keys.retired.iter().find(|key| under(key)) else {
-            // As if there were no others: what is wrong with it is the same for all.
+            // No key matches, so any key produces the same error.
             return Self::on_hello(&keys.accepted[0], me, nonce, bytes, full);
         };
         let hello = Fields::decode(old, &[], bytes)?;
@@ -363,15 +352,14 @@ impl Answerer {
         Ok(OnHello::Refuse(refusal.encode(old, bytes), error))
     }
 
-    /// What is sent to the caller.
     pub(crate) fn welcome(&self) -> &[u8; GREETING_BYTES] {
         &self.welcome
     }
 
-    /// Judges the proof. From here on the caller is a node of this cluster, and alive.
+    /// Verifies the proof, which shows that the initiator knows the secret and is not replaying a recorded handshake.
     pub(crate) fn on_proof(self, proof: &[u8; PROOF_BYTES]) -> Result<Greeted, GreetError> {
         if blake3::Hash::from_bytes(self.greeted.keys.proof()) != blake3::Hash::from_bytes(*proof) {
-            return Err(GreetError::Stranger("a proof that was not made for this connection"));
+            return Err(GreetError::Stranger("the handshake proof does not belong to this connection"));
         }
         Ok(self.greeted)
     }

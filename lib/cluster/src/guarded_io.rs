@@ -1,8 +1,8 @@
-//! What stands between hyper and the network: it keeps hyper silent towards whoever has not said something true, and
-//! gives up on a peer that does not read.
+//! A stream wrapper between hyper and the network that blocks responses to unauthenticated requests and times out
+//! stalled writes.
 //!
-//! hyper answers bytes that are no HTTP with an error page of its own. On a connection of ours such bytes come from
-//! somebody who writes into it from outside, and he shall see it close and nothing else.
+//! hyper replies to invalid HTTP with its own error page. On these connections, invalid HTTP means that an attacker is
+//! injecting bytes, and the attacker must see nothing but a closed connection.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -17,31 +17,31 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::network::BoxStream;
 
-/// How long a peer may take no byte of what is written to it.
+/// How long a write may make no progress.
 const STALL_PATIENCE: Duration = Duration::from_secs(30);
 
 const SILENT: u8 = 0;
 const ANSWERING: u8 = 1;
 const SAID: u8 = 2;
 
-/// Whether the answering end may write: from the moment at which a request proved genuine until the next one begins.
+/// Allows the server to write from the time a request is authenticated until the next request begins.
 #[derive(Debug, Default)]
 pub(crate) struct Speech(AtomicU8);
 
 impl Speech {
-    /// A genuine request is about to be answered.
+    /// Called when a request has been authenticated.
     pub(crate) fn answer(&self) {
         self.0.store(ANSWERING, Ordering::SeqCst);
     }
 
-    /// The whole answer was handed to hyper. Bytes that arrive from now on begin the next request: a caller sends it
-    /// only when it has the whole answer.
+    /// Called when the whole response has been passed to hyper. Any further input starts a new request, because a
+    /// client sends one only after it has received the complete response.
     pub(crate) fn said(&self) {
         self.0.store(SAID, Ordering::SeqCst);
     }
 
     fn heard(&self) {
-        // Only from SAID: what arrives while an answer is under way silences nobody.
+        // Input that arrives while a response is being written does not close the gate.
         let _ = self.0.compare_exchange(SAID, SILENT, Ordering::SeqCst, Ordering::SeqCst);
     }
 
@@ -50,10 +50,9 @@ impl Speech {
     }
 }
 
-/// A stream under guard.
 pub(crate) struct GuardedIo {
     stream: BoxStream,
-    /// `None` on the calling end, which speaks first.
+    /// `None` on the client, which writes first.
     speech: Option<Arc<Speech>>,
     stalled: Option<Pin<Box<Sleep>>>,
 }
@@ -63,14 +62,14 @@ impl GuardedIo {
         Self { stream, speech, stalled: None }
     }
 
-    /// Lets a write through, or counts how long it has been waiting.
+    /// Performs a write, subject to the gate and the stall timeout.
     fn guard<T>(
         &mut self,
         context: &mut Context<'_>,
         write: impl FnOnce(Pin<&mut BoxStream>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         if self.speech.as_ref().is_some_and(|speech| !speech.allowed()) {
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, "nothing true was said")));
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, "no authenticated request was received")));
         }
         if let Poll::Ready(done) = write(Pin::new(&mut self.stream), context) {
             self.stalled = None;
@@ -78,7 +77,7 @@ impl GuardedIo {
         }
         let patience = self.stalled.get_or_insert_with(|| Box::pin(sleep_until(Instant::now() + STALL_PATIENCE)));
         std::task::ready!(patience.as_mut().poll(context));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer does not read")))
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped reading")))
     }
 }
 

@@ -1,5 +1,5 @@
-//! A message on its way in: taken from an HTTP body piece by piece, each length checked before anything is allocated and
-//! each tag before anything is believed.
+//! Reads a message from an HTTP body. Each length is checked before memory is allocated, and each MAC is verified
+//! before the content is used.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -19,20 +19,20 @@ use crate::message::{
 };
 use crate::seal::{Seal, TAG_BYTES, Unsealed};
 
-/// How long the next frame of a stream may take. The peer writes it from a disk or from memory.
+/// The timeout for each frame of a stream. The peer produces frames from disk or memory.
 const FRAME_PATIENCE: Duration = Duration::from_secs(30);
 
-/// A body in more parts than this is joined: parts cost memory beside their bytes.
+/// A body with more parts than this is concatenated, to bound the per-part overhead.
 const PARTS_MAX: usize = 256;
 
-/// Why a message was not taken. In every case the connection is closed: what follows on it cannot be told apart.
+/// Why a message could not be read. The connection must be closed, because the next message boundary is unknown.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InboundError {
-    #[error("the connection broke: {0}")]
+    #[error("connection failed: {0}")]
     Broken(#[from] hyper::Error),
-    #[error("the message ended early")]
+    #[error("the message is truncated")]
     Short,
-    #[error("the message is longer than it says")]
+    #[error("the message is longer than its declared length")]
     Overlong,
     #[error(transparent)]
     Malformed(#[from] Malformed),
@@ -42,7 +42,7 @@ pub(crate) enum InboundError {
     Stopping,
 }
 
-/// Memory that arriving messages may take, in KiB.
+/// The memory budget for incoming messages, counted in KiB.
 #[derive(Debug)]
 pub(crate) struct Memory(std::sync::Arc<Semaphore>);
 
@@ -51,26 +51,25 @@ impl Memory {
         Self(std::sync::Arc::new(Semaphore::new(bytes / 1024)))
     }
 
-    /// All of a message's memory at once (invariant 14).
+    /// Reserves all the memory for a message in one step (invariant 14).
     async fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, InboundError> {
         let kib = u32::try_from(bytes.div_ceil(1024)).expect("messages are bounded");
         self.0.clone().acquire_many_owned(kib).await.map_err(|_| InboundError::Stopping)
     }
 }
 
-/// A whole message.
 #[derive(Debug)]
 pub(crate) struct Inbound {
     pub preamble: Preamble,
     pub head: Bytes,
     pub payload: Payload,
-    /// Held until the message was dealt with.
+    /// Held until the message has been handled.
     pub memory: Option<OwnedSemaphorePermit>,
 }
 
 impl Inbound {
-    /// Takes a message up to where its payload can be handed on: whole, or the beginning of a stream. `accept` judges
-    /// the preamble before anything is allocated for what it announces.
+    /// Reads a whole message, or for a stream, everything up to the first frame. `accept` validates the preamble before
+    /// any memory is reserved.
     pub(crate) async fn take(
         body: Incoming,
         seal: Seal,
@@ -80,7 +79,7 @@ impl Inbound {
         let mut pieces = Pieces { body, waiting: VecDeque::new(), bytes: 0 };
         let opening = pieces.exact(OPENING_BYTES).await?;
         let (preamble_bytes, tag) = opening.split_at(PREAMBLE_BYTES);
-        let preamble = Preamble::decode(preamble_bytes.try_into().expect("split where it ends"))?;
+        let preamble = Preamble::decode(preamble_bytes.try_into().expect("the slice has the expected length"))?;
         accept(&preamble)?;
         let (head_bytes, body_bytes) = (preamble.head_bytes as usize, preamble.body_bytes as usize);
         let memory = match memory {
@@ -96,7 +95,7 @@ impl Inbound {
                 Payload::Sealed(body)
             }
             Shape::Unproven => {
-                // Before the body: nobody who cannot make tags fills our memory with it.
+                // Verify first, so that an unauthenticated sender cannot make this node buffer the body.
                 Seal::check(seal.message(&[preamble_bytes, &head]), tag)?;
                 let parts = pieces.parts(body_bytes).await?;
                 pieces.end().await?;
@@ -111,7 +110,7 @@ impl Inbound {
     }
 }
 
-/// A body as hyper gives it, taken in lengths that we choose.
+/// Reads chosen lengths from a hyper body.
 struct Pieces {
     body: Incoming,
     waiting: VecDeque<Bytes>,
@@ -119,7 +118,7 @@ struct Pieces {
 }
 
 impl Pieces {
-    /// Waits for at least one byte more; `false` at the end.
+    /// Waits for more data. Returns `false` at the end of the body.
     async fn more(&mut self) -> Result<bool, InboundError> {
         loop {
             match poll_fn(|context| Pin::new(&mut self.body).poll_frame(context)).await {
@@ -137,7 +136,7 @@ impl Pieces {
         }
     }
 
-    /// So many bytes in one piece: as they came where one read brought them all.
+    /// Reads `length` contiguous bytes, without copying if they arrived in one buffer.
     async fn exact(&mut self, length: usize) -> Result<Bytes, InboundError> {
         let Some(first) = self.some(length).await? else { return Ok(Bytes::new()) };
         if first.len() == length {
@@ -146,18 +145,18 @@ impl Pieces {
         let mut joined = BytesMut::with_capacity(length);
         joined.extend_from_slice(&first);
         while joined.len() < length {
-            let next = self.some(length - joined.len()).await?.expect("more than nothing was asked for");
+            let next = self.some(length - joined.len()).await?.expect("the requested length is not zero");
             joined.extend_from_slice(&next);
         }
         Ok(joined.freeze())
     }
 
-    /// So many bytes in the pieces that they came in.
+    /// Reads `length` bytes, keeping the buffers in which they arrived.
     async fn parts(&mut self, length: usize) -> Result<Vec<Bytes>, InboundError> {
         let mut parts: Vec<Bytes> = Vec::new();
         let mut taken = 0;
         while taken < length {
-            let next = self.some(length - taken).await?.expect("more than nothing was asked for");
+            let next = self.some(length - taken).await?.expect("the requested length is not zero");
             taken += next.len();
             parts.push(next);
             if parts.len() > PARTS_MAX {
@@ -167,7 +166,7 @@ impl Pieces {
         Ok(parts)
     }
 
-    /// At least one byte and at most so many; nothing only when nothing is asked for.
+    /// Reads between 1 and `length_max` bytes. Returns `None` only if `length_max` is 0.
     async fn some(&mut self, length_max: usize) -> Result<Option<Bytes>, InboundError> {
         if length_max == 0 {
             return Ok(None);
@@ -175,7 +174,7 @@ impl Pieces {
         if self.waiting.is_empty() && !self.more().await? {
             return Err(InboundError::Short);
         }
-        let first = self.waiting.front_mut().expect("there is one, or more was found");
+        let first = self.waiting.front_mut().expect("the buffer is not empty");
         let taken = first.split_to(first.len().min(length_max));
         if !first.has_remaining() {
             self.waiting.pop_front();
@@ -184,16 +183,16 @@ impl Pieces {
         Ok(Some(taken))
     }
 
-    /// Asserts that nothing follows. It also lets hyper see the end, so that the connection can carry the next message.
+    /// Checks that no data remains. This also lets hyper see the end of the body, so that the connection can be reused.
     async fn end(&mut self) -> Result<(), InboundError> {
         if self.bytes > 0 || self.more().await? { Err(InboundError::Overlong) } else { Ok(()) }
     }
 
-    /// The next frame of a stream, and whether it is the last.
+    /// Reads the next frame of a stream, and whether it is the last.
     async fn frame(&mut self, seal: &Seal, number: u64) -> Result<(Bytes, bool), InboundError> {
         let opening = self.exact(FRAME_OPENING_BYTES).await?;
         let (length_bytes, tag) = opening.split_at(FRAME_OPENING_BYTES - TAG_BYTES);
-        let (length, last) = decode_frame_length(length_bytes.try_into().expect("split where it ends"))?;
+        let (length, last) = decode_frame_length(length_bytes.try_into().expect("the slice has the expected length"))?;
         let frame = self.exact(length).await?;
         Seal::check(seal.frame(number, &[length_bytes, &frame]), tag)?;
         if last {
@@ -203,14 +202,14 @@ impl Pieces {
     }
 }
 
-/// The frames of a stream, checked one by one. It ends after the last one, and with an error wherever else.
+/// Yields verified frames. A stream that ends before its final frame yields an error.
 fn frames(pieces: Pieces, seal: Seal) -> Frames {
     let begin = Some((pieces, seal, 0u64));
     futures::stream::unfold(begin, |state| async move {
         let (mut pieces, seal, number) = state?;
         let fault = |why: String| Some((Err(StreamFault(why)), None));
         match timeout(FRAME_PATIENCE, pieces.frame(&seal, number)).await {
-            Err(_) => fault("the next frame did not come in time".to_owned()),
+            Err(_) => fault("timed out waiting for the next frame".to_owned()),
             Ok(Err(error)) => fault(error.to_string()),
             Ok(Ok((frame, true))) => Some((Ok(frame), None)),
             Ok(Ok((frame, false))) => Some((Ok(frame), Some((pieces, seal, number + 1)))),

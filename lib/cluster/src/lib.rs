@@ -1,32 +1,31 @@
-//! How nodes talk and who is alive.
+//! Inter-node RPC and cluster membership.
 //!
 //! ```text
 //! Pool / Lane ---- call ----> Connection ==== HTTP/1.1 over an authenticated stream ====> Listener ----> Service
 //!    |                            |                                                          |             |
-//!  who is where            greeting, tags                                             greeting, tags   ChunkService,
-//!  back-off, bounds                                                                   bounds           Raft's, ...
+//!  addresses,              handshake, MACs                                            handshake, MACs,  ChunkService,
+//!  backoff, limits                                                                    limits            Raft, ...
 //!
-//! RemoteDrive: a ChunkStore over a Pool          Membership: who is alive, by gossip
+//! RemoteDrive: a ChunkStore over a Pool          Membership: failure detection by gossip
 //! ```
 //!
-//! Where to look:
-//! - [`network`]: the door to the network: TCP, TLS over it, or a simulated one that delays, cuts and partitions from a seed
-//! - [`greeting`], `seal`: how two nodes prove that they have the secret, and the tags on everything said after that; pure
-//! - [`message`], `inbound`, `outbound`: what requests and answers look like, and how they are taken and sent
-//! - [`server`], [`service`]: the answering end; `guarded_io`: why it stays silent towards strangers
-//! - [`client`], [`call`]: the calling end: [`client::pool::Pool`], [`client::lane::Lane`], what can come of a call
-//! - [`chunks`]: a drive of another node behind the same trait as one of our own
-//! - [`membership`]: who is alive, suspect, dead
+//! Modules:
+//! - [`network`]: the network interface, implemented by TCP, TLS and a seeded simulation
+//! - [`handshake`], `mac`: mutual authentication, and the MAC on every subsequent message
+//! - [`message`], `inbound`, `outbound`: the message format, and how messages are read and written
+//! - [`server`], [`service`], `guarded_io`: the RPC server
+//! - [`client`], [`call`]: the RPC client, [`client::pool::Pool`] and [`client::lane::Lane`]
+//! - [`chunks`]: access to the drives of other nodes
+//! - [`membership`]: which nodes are alive, suspect or dead
 //!
-//! Words:
-//! - **class**: a kind of traffic with connections of its own, so that a chunk on its way delays no heartbeat
-//! - **service**, **method**: what a call is for; numbers that stay the same in every release
-//! - **tag**: keyed blake3 over direction, number and content of a message or of one frame of a stream
-//! - **standing**: alive, suspect or dead, in this node's own eyes; **generation**: which start of a node
-//! - **stranger**: whoever has not the cluster's secret. He gets a closed connection
+//! Terms:
+//! - **class**: a kind of traffic with its own connections, so that a chunk transfer cannot delay a heartbeat
+//! - **service**, **method**: the numbers that identify an RPC; they are stable across releases
+//! - **tag**: the MAC of a message or frame, a keyed BLAKE3 hash of its direction, sequence number and content
+//! - **generation**: a number that increases each time a node starts
 //!
-//! Deliberately absent: what calls mean (each service knows), Raft's messages (`metadata/` has them), retries (only
-//! the caller knows what a lost call may be repeated for), files (whoever wires the process reads certificates).
+//! This crate does not define the meaning of calls (services do), contain Raft's messages (see `metadata/`), read
+//! certificate files, or retry. Only the caller knows whether a call is idempotent.
 
 pub mod call;
 pub mod chunks;

@@ -1,13 +1,15 @@
-//! Who is alive, as far as this node can tell. A hint and nothing more (invariant 6): it may make a gateway avoid a drive,
-//! and the repair leader propose something to the log; it decides nothing itself.
+//! This node's view of which nodes are alive.
+//!
+//! Membership is only a hint (invariant 6). It may cause a gateway to avoid a drive or the repair leader to propose a
+//! log entry, but it decides nothing by itself.
 //!
 //! ```text
-//! heartbeats of others, however they came --> Roster (pure): alive, suspect, dead --> watch channel --> whoever asks
+//! heartbeats --> FailureDetector (pure): alive, suspect, dead --> watch channel --> subscribers
 //! ```
 //!
-//! Two ways for heartbeats to come, behind one trait: [`gossip`], by chitchat, in earnest; [`heartbeats`], each node to
-//! each, deterministic under a simulated clock and network. Both travel over authenticated connections, so a stranger is
-//! never a member. Only elapsed time counts; no calendar is looked at.
+//! There are two implementations: [`gossip`], based on chitchat, for production, and [`heartbeats`], all-to-all and
+//! deterministic, for simulation. Both use authenticated connections, so only nodes with the cluster secret can become
+//! members. Only the monotonic clock is used.
 
 pub mod gossip;
 pub mod heartbeats;
@@ -23,89 +25,82 @@ use minicbor::{Decode, Encode};
 
 pub use roster::{Detection, Roster};
 
-/// The longest profile, encoded. Gossip carries a few dozen of them in one message.
-pub const PROFILE_BYTES_MAX: usize = 4096;
+/// The size limit of an encoded [`NodeInfo`]. A gossip message carries a few dozen of them.
+pub const NODE_INFO_BYTES_MAX: usize = 4096;
 
-/// The longest name of a zone.
 pub const ZONE_BYTES_MAX: usize = 64;
 
-/// A profile that is too long to be told. Nothing was announced; a node has fewer drives than that.
+/// The node info exceeds its size limit and was not announced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a profile of {bytes} bytes, and {PROFILE_BYTES_MAX} are the most")]
+#[error("node info of {bytes} bytes exceeds the limit of {NODE_INFO_BYTES_MAX} bytes")]
 pub struct ProfileTooLong {
-    /// How long it is.
     pub bytes: usize,
 }
 
-/// What a node says of itself.
+/// The information that a node publishes about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Profile {
-    /// Where other nodes reach it.
+    /// The address for inter-node connections.
     #[n(0)]
     #[cbor(with = "text")]
     pub address: SocketAddr,
-    /// Where it serves S3, if it does.
+    /// The S3 address, if the node serves S3.
     #[n(1)]
     #[cbor(with = "optional_text")]
     pub s3: Option<SocketAddr>,
-    /// What fails together with it.
+    /// The node's failure domain.
     #[n(2)]
     pub zone: String,
-    /// How its drives are.
     #[n(3)]
     pub drives: Vec<DriveSummary>,
-    /// The id under which it takes part in the log, once it has one.
+    /// The node's Raft member id, once it has one.
     #[n(4)]
     pub member: Option<u64>,
-    /// Whether it may be given a vote.
+    /// Whether the node may be promoted to voter.
     #[n(5)]
     #[cbor(default)]
     pub may_vote: bool,
-    /// Whether it serves S3 with TLS.
+    /// Whether the S3 endpoint uses TLS.
     #[n(6)]
     #[cbor(default)]
     pub tls: bool,
 }
 
-/// A drive in its node's words.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct DriveSummary {
-    /// Which.
     #[n(0)]
     pub drive: DriveId,
-    /// Whether it takes writes.
     #[n(1)]
     pub writable: bool,
-    /// What its filesystem still has.
+    /// Free space in the drive's file system.
     #[n(2)]
     pub available_bytes: u64,
 }
 
 impl Profile {
-    /// A node that only says where it is.
+    /// Node info that contains only an address.
     pub fn at(address: SocketAddr) -> Self {
         Self { address, s3: None, zone: String::new(), drives: Vec::new(), member: None, may_vote: false, tls: false }
     }
 
-    /// Its bytes, if they are few enough.
     pub(crate) fn encode(&self) -> Result<Vec<u8>, ProfileTooLong> {
         let bytes = minicbor::to_vec(self).expect("encoding into memory does not fail");
-        if bytes.len() > PROFILE_BYTES_MAX || self.zone.len() > ZONE_BYTES_MAX {
+        if bytes.len() > NODE_INFO_BYTES_MAX || self.zone.len() > ZONE_BYTES_MAX {
             return Err(ProfileTooLong { bytes: bytes.len() });
         }
         Ok(bytes)
     }
 
-    /// The inverse; `None` for anything else, as a later release might send: its node is then known without a profile.
+    /// Returns `None` for an unknown encoding, such as that of a later release. The node is then listed without info.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        if bytes.len() > PROFILE_BYTES_MAX {
+        if bytes.len() > NODE_INFO_BYTES_MAX {
             return None;
         }
         minicbor::decode(bytes).ok()
     }
 }
 
-/// An address as text: short, and the same for both families.
+/// Encodes an address as text, which is compact and works for both IPv4 and IPv6.
 mod text {
     use std::net::SocketAddr;
 
@@ -118,11 +113,11 @@ mod text {
     }
 
     pub(super) fn decode<C>(d: &mut minicbor::Decoder<'_>, _: &mut C) -> Result<SocketAddr, minicbor::decode::Error> {
-        d.str()?.parse().map_err(|_| minicbor::decode::Error::message("no address"))
+        d.str()?.parse().map_err(|_| minicbor::decode::Error::message("invalid address"))
     }
 }
 
-/// The same, or null.
+/// Like `text`, with null for `None`.
 mod optional_text {
     use std::net::SocketAddr;
 
@@ -149,14 +144,14 @@ mod optional_text {
     }
 }
 
-/// What is thought of a node.
+/// The failure detector's assessment of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Standing {
-    /// It was heard of as often as could be expected.
+    /// Heartbeats arrive at the expected rate.
     Alive,
-    /// It was not: reads and writes go around it. A node that was only ever heard of through others begins here.
+    /// Heartbeats are overdue, so reads and writes avoid the node. A newly discovered node starts in this state.
     Suspect,
-    /// It has been suspect for longer than the grace time: the repair leader may propose to the log what follows.
+    /// Suspect for longer than the grace period. The repair leader may propose to act on this.
     Dead,
 }
 
@@ -170,49 +165,45 @@ impl fmt::Display for Standing {
     }
 }
 
-/// A node as this one sees it.
+/// Another node, as seen by this one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Which.
     pub node: NodeId,
-    /// Which start of it.
+    /// Increases each time the node starts.
     pub generation: u64,
-    /// What is thought of it.
     pub standing: Standing,
-    /// Since when, by this node's own elapsed time.
+    /// When `liveness` last changed, on the local monotonic clock.
     pub since: Elapsed,
-    /// What it last said of itself; `None` until it was heard, or where a later release says it in other words.
+    /// `None` until the node's info has been received, or if it could not be decoded.
     pub profile: Option<Profile>,
 }
 
-/// All nodes that were ever heard of and not forgotten, this one excluded.
+/// All known nodes except this one.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Members(pub BTreeMap<NodeId, Member>);
 
 impl Members {
-    /// What is thought of a node; one that nobody has heard of is suspect.
+    /// An unknown node is suspect.
     pub fn standing(&self, node: NodeId) -> Standing {
         self.0.get(&node).map_or(Standing::Suspect, |member| member.standing)
     }
 
-    /// Those with a standing.
     pub fn with(&self, standing: Standing) -> impl Iterator<Item = &Member> {
         self.0.values().filter(move |member| member.standing == standing)
     }
 }
 
-/// Who is alive.
 pub trait Membership: Send + Sync + fmt::Debug {
-    /// This node, which is not in its own list.
+    /// The local node, which is not included in [`Self::members`].
     fn node(&self) -> NodeId;
 
-    /// What is thought of the others now, without waiting.
+    /// The current view. Does not block.
     fn members(&self) -> Arc<Members>;
 
-    /// The same, told at each change.
+    /// Subscribes to changes of the view.
     fn watch(&self) -> follow::Receiver<Arc<Members>>;
 
-    /// From now on others shall know this of us.
+    /// Publishes new info about the local node.
     fn announce(&self, profile: Profile) -> Result<(), ProfileTooLong>;
 }
 
@@ -221,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn profiles_survive_and_are_bounded() {
+    fn node_info_round_trips_and_is_size_limited() {
         let mut profile = Profile::at("10.0.0.1:7000".parse().unwrap());
         assert_eq!(Profile::decode(&profile.encode().unwrap()), Some(profile.clone()));
         profile.s3 = Some("[::1]:9000".parse().unwrap());

@@ -1,4 +1,4 @@
-//! What a request and an answer look like inside their HTTP body. Pure. The layout is in `docs/formats/wire.md`.
+//! The format of requests and responses within an HTTP body. See `docs/formats/wire.md`.
 //!
 //! ```text
 //! preamble (16) | tag (32) | head | body
@@ -13,42 +13,38 @@ use futures::stream::BoxStream;
 
 use crate::seal::TAG_BYTES;
 
-/// How long a message's fixed part is.
 pub(crate) const PREAMBLE_BYTES: usize = 16;
 
-/// Preamble and tag.
+/// The length of the preamble and the tag.
 pub(crate) const OPENING_BYTES: usize = PREAMBLE_BYTES + TAG_BYTES;
 
-/// The longest head: that of the longest chunk in its smallest blocks, and what stands before it.
+/// Large enough for the head of the largest chunk with the smallest block size, and its prefix.
 pub const HEAD_BYTES_MAX: usize = MIB as usize;
 
-/// The longest body that travels under the tag whole. What is longer goes as a stream.
+/// The largest body covered by a single MAC. Larger bodies must be streamed.
 pub const SEALED_BYTES_MAX: usize = 8 * MIB as usize;
 
-/// The longest frame of a stream.
 pub const FRAME_BYTES_MAX: usize = 256 * 1024;
 
-/// Why a message's stream broke off. It is never merely shorter than it was: the last frame says that it is the last.
+/// A stream was interrupted. Truncation is always detected, because the final frame is marked.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the stream broke off: {0}")]
+#[error("stream interrupted: {0}")]
 pub struct StreamFault(pub String);
 
-/// Bytes in frames, each under a tag of its own, of any total length.
+/// A byte stream of any length, in individually authenticated frames.
 pub type Frames = BoxStream<'static, Result<Bytes, StreamFault>>;
 
-/// What follows a message's head.
+/// The body of a message.
 pub enum Payload {
-    /// Bytes under the message's tag.
+    /// Bytes covered by the message MAC.
     Sealed(Bytes),
-    /// Bytes that are not under the tag, because the head, which is, holds their checksums: a chunk's. Whoever takes them
-    /// must check them before he believes them. In parts as they came, so that nobody copies them.
+    /// Chunk data. It is not covered by the MAC, but the head, which is, contains its hashes. The receiver must verify
+    /// it. The data stays in its original buffers to avoid copying.
     Unproven(Vec<Bytes>),
-    /// A stream of frames, each under a tag.
     Frames(Frames),
 }
 
 impl Payload {
-    /// Nothing.
     pub const fn empty() -> Self {
         Self::Sealed(Bytes::new())
     }
@@ -57,14 +53,13 @@ impl Payload {
 impl fmt::Debug for Payload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Sealed(bytes) => write!(f, "Sealed({} bytes)", bytes.len()),
-            Self::Unproven(parts) => write!(f, "Unproven({} bytes)", parts.iter().map(Bytes::len).sum::<usize>()),
+            Self::Sealed(bytes) => write!(f, "Authenticated({} bytes)", bytes.len()),
+            Self::Unproven(parts) => write!(f, "Unverified({} bytes)", parts.iter().map(Bytes::len).sum::<usize>()),
             Self::Frames(_) => f.write_str("Frames(..)"),
         }
     }
 }
 
-/// Which kind of payload follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Shape {
@@ -73,24 +68,24 @@ pub(crate) enum Shape {
     Frames = 3,
 }
 
-/// The fixed part of a message.
+/// The fixed-size header of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Preamble {
     pub shape: Shape,
-    /// Requests: whom it is for. Answers: 0.
+    /// 0 in responses.
     pub service: u8,
-    /// Requests: what is asked. Answers: 0.
+    /// 0 in responses.
     pub method: u8,
-    /// Answers: 0, or why nothing was done. Requests: 0.
+    /// In responses, 0 or the reason why the request was declined. 0 in requests.
     pub status: u8,
-    /// Requests: how many milliseconds the caller still waits. Answers: 0.
+    /// The time remaining until the caller's deadline. 0 in responses.
     pub patience_ms: u32,
     pub head_bytes: u32,
-    /// 0 where the payload is a stream.
+    /// 0 if the payload is a stream.
     pub body_bytes: u32,
 }
 
-/// A preamble that nobody of this release writes. Close the connection: reading on would be guessing.
+/// An invalid preamble or frame length. The connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed message: {0}")]
 pub(crate) struct Malformed(pub &'static str);
@@ -108,7 +103,7 @@ impl Preamble {
         bytes
     }
 
-    /// Checks every length against its bound, so that what is allocated afterwards is bounded whoever wrote it.
+    /// Checks every length against its limit, which bounds the memory allocated for the message.
     pub(crate) fn decode(bytes: &[u8; PREAMBLE_BYTES]) -> Result<Self, Malformed> {
         let u32_at = |at: usize| u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
         let (head_bytes, body_bytes) = (u32_at(8), u32_at(12));
@@ -116,13 +111,13 @@ impl Preamble {
             1 => (Shape::Sealed, SEALED_BYTES_MAX),
             2 => (Shape::Unproven, CHUNK_BYTES_MAX as usize),
             3 => (Shape::Frames, 0),
-            _ => return Err(Malformed("an unknown kind of payload")),
+            _ => return Err(Malformed("unknown payload kind")),
         };
         if head_bytes as usize > HEAD_BYTES_MAX {
-            return Err(Malformed("a head longer than any"));
+            return Err(Malformed("the head exceeds the size limit"));
         }
         if body_bytes as usize > body_max {
-            return Err(Malformed("a body longer than any of its kind"));
+            return Err(Malformed("the body exceeds the size limit"));
         }
         Ok(Self {
             shape,
@@ -136,24 +131,23 @@ impl Preamble {
     }
 }
 
-/// Set in a frame's length where the frame is the last of its stream.
+/// The bit in the length field that marks the final frame of a stream.
 const LAST_FRAME: u32 = 1 << 31;
 
-/// How long the part before a frame's bytes is: its length and its tag.
+/// The length of a frame's length field and tag.
 pub(crate) const FRAME_OPENING_BYTES: usize = 4 + TAG_BYTES;
 
-/// A frame's length with its mark, as it is sent and as it is hashed.
+/// Encodes the length field, which is also input to the frame's MAC.
 pub(crate) fn encode_frame_length(length: usize, last: bool) -> [u8; 4] {
     assert!(length <= FRAME_BYTES_MAX, "a frame of {length} bytes");
     (length as u32 | if last { LAST_FRAME } else { 0 }).to_be_bytes()
 }
 
-/// The inverse of [`encode_frame_length`].
 pub(crate) fn decode_frame_length(bytes: [u8; 4]) -> Result<(usize, bool), Malformed> {
     let word = u32::from_be_bytes(bytes);
     let length = (word & !LAST_FRAME) as usize;
     if length > FRAME_BYTES_MAX {
-        return Err(Malformed("a frame longer than any"));
+        return Err(Malformed("the frame exceeds the size limit"));
     }
     Ok((length, word & LAST_FRAME != 0))
 }
@@ -166,11 +160,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_decodes_is_bounded_and_encodes_to_itself(bytes: [u8; PREAMBLE_BYTES], shape in 0u8..5, short: bool) {
+        fn decoded_preamble_is_bounded_and_round_trips(bytes: [u8; PREAMBLE_BYTES], shape in 0u8..5, short: bool) {
             let mut bytes = bytes;
             bytes[0] = shape;
             if short {
-                // Most random lengths are refused; these are not.
+                // Most random lengths exceed the limits; keep these within them.
                 bytes[8] = 0;
                 bytes[9] &= 0xF;
                 bytes[12] = 0;
@@ -184,13 +178,13 @@ mod tests {
         }
 
         #[test]
-        fn frame_lengths_survive(length in 0..=FRAME_BYTES_MAX, last: bool) {
+        fn frame_length_round_trips(length in 0..=FRAME_BYTES_MAX, last: bool) {
             prop_assert_eq!(decode_frame_length(encode_frame_length(length, last)), Ok((length, last)));
         }
     }
 
     #[test]
-    fn lengths_beyond_the_bounds_are_refused() {
+    fn lengths_over_limit_are_rejected() {
         let preamble = |shape, head_bytes, body_bytes| Preamble {
             shape,
             service: 1,

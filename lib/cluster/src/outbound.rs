@@ -1,5 +1,4 @@
-//! A message on its way out, as the HTTP body that hyper writes. Parts go as they are, with one vectored write; nothing is
-//! joined.
+//! Encodes a message as an HTTP body. Payload buffers are passed to a vectored write without being copied.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -17,7 +16,7 @@ use crate::message::{
 };
 use crate::seal::Seal;
 
-/// What a message says of itself; lengths and shape come from head and payload.
+/// The preamble fields that are not derived from the head and payload.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Address {
     pub service: u8,
@@ -26,19 +25,17 @@ pub(crate) struct Address {
     pub patience_ms: u32,
 }
 
-/// More than a message may hold. A mistake of whoever made it: nothing was sent.
+/// A message exceeds a size limit and was not sent. This is a bug in the sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{bytes} bytes in a {what} that holds at most {bytes_max}")]
+#[error("message {what} of {bytes} bytes exceeds the limit of {bytes_max} bytes")]
 pub struct TooLong {
-    /// Which part.
+    /// The part of the message that is too long.
     pub what: &'static str,
-    /// How many bytes there were.
     pub bytes: usize,
-    /// How many there may be.
     pub bytes_max: usize,
 }
 
-/// Whether a message fits its bounds. Asked before a connection is taken for it.
+/// Checks the size limits. Called before a connection is acquired.
 pub(crate) fn check_lengths(head: &Bytes, payload: &Payload) -> Result<(), TooLong> {
     let within = |what, bytes, bytes_max| {
         if bytes <= bytes_max { Ok(()) } else { Err(TooLong { what, bytes, bytes_max }) }
@@ -54,18 +51,17 @@ pub(crate) fn check_lengths(head: &Bytes, payload: &Payload) -> Result<(), TooLo
     }
 }
 
-/// The body.
 pub(crate) struct Outbound {
     parts: VecDeque<Bytes>,
-    /// What is in `parts`.
+    /// The total length of `parts`.
     bytes: u64,
     stream: Option<FrameSealer>,
-    /// Told when the last byte was handed over.
+    /// Notified when the last byte has been passed to hyper.
     speech: Option<Arc<Speech>>,
 }
 
 impl Outbound {
-    /// Seals a message whose lengths were checked.
+    /// Encodes and authenticates a message that has passed [`check_lengths`].
     pub(crate) fn new(
         address: Address,
         seal: Seal,
@@ -95,7 +91,7 @@ impl Outbound {
         let mut opening = Vec::with_capacity(OPENING_BYTES + head.len());
         opening.extend_from_slice(&preamble);
         opening.extend_from_slice(&tag);
-        // Heads are short beside what they stand before; one part less is one less to gather.
+        // The head is small, so copying it is cheaper than writing another buffer.
         opening.extend_from_slice(&head);
         let mut parts = VecDeque::with_capacity(1 + body.len());
         parts.push_back(Bytes::from(opening));
@@ -149,8 +145,8 @@ impl Body for Outbound {
     }
 }
 
-/// Cuts a stream into frames and puts a tag on each. One frame is held back, because only the next one, or the end, says
-/// whether it is the last.
+/// Splits a stream into frames and adds a MAC to each. It holds one frame back until it is known whether that frame is
+/// the last.
 struct FrameSealer {
     frames: Frames,
     seal: Seal,

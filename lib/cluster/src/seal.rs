@@ -1,23 +1,22 @@
-//! Tags on what is said after the greeting: keyed blake3 over direction, number and content. Pure.
+//! Message authentication after the handshake: keyed BLAKE3 over direction, sequence number and content.
 //!
-//! Each direction has a key of its own, so a message played back to its sender is not one; each message has a number that
-//! both ends count, so one that is repeated, dropped or moved is not one either.
+//! Each direction has its own key, which prevents reflection. Both sides count messages and include the count in the
+//! MAC, which detects replayed, dropped and reordered messages.
 
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
-/// How long a tag is.
 pub const TAG_BYTES: usize = 32;
 
 /// The keys of one connection.
 #[derive(Debug)]
 pub(crate) struct Keys {
-    /// From the end that opened the connection.
+    /// For messages from the side that opened the connection.
     pub caller: Key,
-    /// From the end that was called.
+    /// For messages from the side that accepted it.
     pub answerer: Key,
 }
 
-/// One direction's key. Wiped when it is dropped.
+/// The key of one direction. Zeroized on drop.
 #[derive(Zeroize, ZeroizeOnDrop)]
 pub(crate) struct Key([u8; 32]);
 
@@ -35,13 +34,13 @@ impl Keys {
         }
     }
 
-    /// What only the caller of this very connection can say.
+    /// The handshake proof, which only the initiator of this connection can compute.
     pub(crate) fn proof(&self) -> [u8; TAG_BYTES] {
         self.caller.tag(Domain::Proof, 0, 0, &[])
     }
 }
 
-/// What a tag is on. Part of what is hashed, so that no kind can stand for another.
+/// Domain separation, so that a tag of one kind is never valid as another.
 #[derive(Debug, Clone, Copy)]
 #[repr(u8)]
 enum Domain {
@@ -65,33 +64,33 @@ impl Key {
     }
 }
 
-/// The tags of one message: one direction, one number.
+/// Computes the tags of one message, identified by its direction and sequence number.
 #[derive(Debug, Clone)]
 pub(crate) struct Seal {
     key: std::sync::Arc<Key>,
     number: u64,
 }
 
-/// A tag that does not belong to what it came with. The connection is not ours alone: close it.
+/// MAC verification failed. The connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a tag that does not belong to its message")]
+#[error("message authentication failed")]
 pub(crate) struct Unsealed;
 
 impl Seal {
-    /// The first message of a direction.
+    /// The state for the first message in a direction.
     pub(crate) fn first(key: Key) -> Self {
         Self { key: std::sync::Arc::new(key), number: 0 }
     }
 
-    /// This message's seal; the next call gives the next message's.
+    /// Returns the state for the current message and advances to the next.
     pub(crate) fn take(&mut self) -> Self {
         let this = self.clone();
-        // 2^64 messages do not pass over one connection; if they did, tags must not come again.
-        self.number = self.number.checked_add(1).expect("a connection ends before its numbers do");
+        // Overflow is unreachable in practice, but a sequence number must never be reused.
+        self.number = self.number.checked_add(1).expect("the sequence number does not overflow");
         this
     }
 
-    /// The tag of a message. The parts' lengths must follow from the first of them.
+    /// The tag of a message. The first part must determine the lengths of the others.
     pub(crate) fn message(&self, parts: &[&[u8]]) -> [u8; TAG_BYTES] {
         self.key.tag(Domain::Message, self.number, 0, parts)
     }
@@ -101,7 +100,7 @@ impl Seal {
         self.key.tag(Domain::Frame, self.number, frame, parts)
     }
 
-    /// Compares, in the same time wherever the two differ.
+    /// Compares in constant time.
     pub(crate) fn check(expected: [u8; TAG_BYTES], found: &[u8]) -> Result<(), Unsealed> {
         let found: [u8; TAG_BYTES] = found.try_into().map_err(|_| Unsealed)?;
         if blake3::Hash::from_bytes(expected) == blake3::Hash::from_bytes(found) { Ok(()) } else { Err(Unsealed) }
@@ -117,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_fits_one_direction_one_number_one_content_and_one_connection() {
+    fn tag_depends_on_direction_sequence_content_and_connection() {
         let seal = |key| Seal::first(key);
         let mut caller = seal(keys(1).caller);
         let first = caller.take().message(&[b"head", b"body"]);

@@ -1,8 +1,8 @@
-//! The answering end: accepts connections, greets, and hands genuine requests to services.
+//! The RPC server: accepts connections, authenticates them and dispatches requests to services.
 //!
-//! What is bounded: greetings under way, connections of each peer and class, memory of arriving messages, the time for
-//! each of greeting, idling, reading a request, answering it, and writing the answer. Whoever exceeds one finds the
-//! connection closed.
+//! It limits concurrent handshakes, connections per peer and class, and the memory of incoming messages. There are
+//! timeouts for the handshake, idle connections, reading a request, handling it and writing the response. A connection
+//! that exceeds a limit is closed.
 
 mod slots;
 
@@ -34,60 +34,55 @@ use crate::seal::Seal;
 use crate::service::{Failure, Method, Reply, Request, ServiceId, Services};
 use slots::Slots;
 
-/// How long a greeting may take. It is two small messages.
 pub const GREETING_PATIENCE: Duration = Duration::from_secs(5);
 
-/// How long a connection may say nothing. Callers give theirs up after half of that, so that no request meets a
-/// connection that is just being closed.
+/// Clients discard a connection after half of this time, so that a request never races with the server closing it.
 pub(crate) const IDLE_PATIENCE: Duration = Duration::from_secs(120);
 
-/// How long a request may take to arrive, waiting for memory included.
+/// The timeout for reading a request, including the wait for memory.
 const REQUEST_PATIENCE: Duration = Duration::from_secs(30);
 
-/// The longest that an answer may take, whatever the caller says.
+/// Caps the timeout requested by the caller.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(600);
 
 /// The most handshakes in progress. One more displaces the oldest handshake of the source address that has the most, so
 /// unauthenticated peers cannot keep a node from connecting.
 const GREETINGS_MAX: usize = 256;
 
-/// Memory that arriving messages may take: ten of the longest, or hundreds of ordinary chunks.
+/// The memory budget for incoming messages: ten of the largest, or hundreds of typical chunks.
 const MEMORY_BYTES: usize = 256 << 20;
 
-/// How long the loop rests after the system could not accept, as when it has no descriptors left.
+/// The delay after `accept` fails, for example because no file descriptors are left.
 const ACCEPT_REST: Duration = Duration::from_millis(50);
 
-/// How often it is said at most that a node was refused.
+/// The minimum interval between log messages about rejected nodes.
 const TELL_EVERY: Duration = Duration::from_secs(10);
 
-/// How long a stop waits for answers under way.
+/// How long shutdown waits for requests in progress.
 const STOP_PATIENCE: Duration = Duration::from_secs(5);
 
-/// What a listener is made of.
 #[derive(Debug, Clone)]
 pub struct ListenerOptions {
-    /// Who we are.
     pub node: NodeId,
-    /// Of what callers must have one.
+    /// A client must authenticate with one of these keys.
     pub keys: Arc<Keyring>,
-    /// Where to listen; port 0 takes any that is free.
+    /// Port 0 selects a free port.
     pub address: SocketAddr,
-    /// What answers.
     pub services: Services,
 }
 
-/// What a listener has counted since its start: for status pages, and for tests.
+/// A snapshot of a listener's counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ListenerCounts {
-    /// Requests that proved genuine.
+    /// Authenticated requests.
     pub requests: u64,
-    /// Connections closed during the greeting, because whoever came has not the secret or took too long.
+    /// Connections closed because the handshake failed authentication or timed out.
     pub strangers: u64,
-    /// Connections closed because a message was not what it should be.
+    /// Connections closed because of an invalid or timed-out message.
     pub broken: u64,
 }
 
-/// Where a listener counts. It may be looked at for longer than that one lives, and keeps nothing else of it.
+/// A handle to a listener's counters. It may outlive the listener and does not keep it alive.
 #[derive(Debug, Clone, Default)]
 pub struct ListenerMeter(Arc<Counters>);
 
@@ -99,7 +94,6 @@ struct Counters {
 }
 
 impl ListenerMeter {
-    /// What was counted.
     pub fn counts(&self) -> ListenerCounts {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let Counters { requests, strangers, broken } = &*self.0;
@@ -107,7 +101,7 @@ impl ListenerMeter {
     }
 }
 
-/// A running listener. Stops when it is dropped; [`Self::stop`] lets answers under way finish.
+/// A running server. Dropping it closes all connections immediately; [`Self::stop`] shuts down gracefully.
 #[derive(Debug)]
 pub struct Listener {
     address: SocketAddr,
@@ -142,14 +136,14 @@ impl Shared {
 }
 
 impl Listener {
-    /// Takes the address and begins to answer.
+    /// Binds the address and starts serving.
     pub fn start(
         options: ListenerOptions,
         network: &dyn Network,
         entropy: Arc<dyn Entropy>,
     ) -> BoxFuture<'_, io::Result<Self>> {
         Box::pin(async move {
-            assert_ne!(options.node, NodeId(0), "0 is nobody's id");
+            assert_ne!(options.node, NodeId(0), "node id 0 is reserved");
             let acceptor = network.listen(options.address).await?;
             let address = acceptor.address();
             let shared = Arc::new(Shared {
@@ -171,28 +165,26 @@ impl Listener {
         })
     }
 
-    /// Where it listens, with its real port.
+    /// The bound address, with the actual port.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// What it has counted.
     pub fn counts(&self) -> ListenerCounts {
         self.shared.meter.counts()
     }
 
-    /// Where it counts.
     pub fn meter(&self) -> ListenerMeter {
         self.shared.meter.clone()
     }
 
-    /// Accepts nothing more, lets answers under way finish for a few seconds, and closes every connection.
+    /// Stops accepting, gives requests in progress a few seconds to finish, and closes all connections.
     pub fn stop(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.shared.stopping.cancel();
             self.tasks.close();
             if timeout(STOP_PATIENCE, self.tasks.wait()).await.is_err() {
-                tracing::warn!(address = %self.address, "answers were still under way when the listener stopped");
+                tracing::warn!(address = %self.address, "the listener stopped with requests still in progress");
             }
             self.shared.closed.cancel();
             self.tasks.wait().await;
@@ -229,14 +221,14 @@ async fn accept(mut acceptor: Box<dyn Acceptor>, shared: Arc<Shared>, tasks: Tas
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, "a connection could not be accepted");
+                tracing::warn!(%error, "failed to accept a connection");
                 sleep(ACCEPT_REST).await;
             }
         }
     }
 }
 
-/// One connection from its first byte to its last.
+/// Serves one connection until it closes.
 async fn connection(
     mut stream: BoxStream,
     from: SocketAddr,
@@ -252,15 +244,15 @@ async fn connection(
     let Greeted { peer, class, keys, under } = match greeted {
         Ok(greeted) => greeted,
         Err(error @ GreetError::Refused { .. }) => {
-            // It tries again several times a second, until somebody mends it.
+            // The peer retries several times per second until an operator fixes the cause.
             if shared.may_tell() {
-                tracing::warn!(%from, %error, "a node of this cluster was refused");
+                tracing::warn!(%from, %error, "rejected a connection from a node of this cluster");
             }
             return;
         }
         Err(error) => {
             shared.meter.0.strangers.fetch_add(1, Ordering::Relaxed);
-            tracing::debug!(%from, %error, "a connection came to nothing");
+            tracing::debug!(%from, %error, "handshake failed");
             return;
         }
     };
@@ -275,7 +267,7 @@ async fn connection(
     });
     let answer = service_fn(move |request| talk.clone().answer(request));
     let mut http = http1::Builder::new();
-    // hyper counts this from the end of the answer before, so it bounds idling as well as a head that trickles.
+    // hyper starts this timer at the end of the previous response, so it covers both idle time and slow headers.
     http.timer(TokioTimer::new()).header_read_timeout(IDLE_PATIENCE).max_headers(8).auto_date_header(false);
     let serving = http.serve_connection(TokioIo::new(GuardedIo::new(stream, Some(speech))), answer);
     tokio::pin!(serving);
@@ -294,34 +286,34 @@ async fn connection(
         }
     };
     if let Err(error) = served {
-        tracing::debug!(%peer, %class, %error, "a connection ended");
+        tracing::debug!(%peer, %class, %error, "connection closed");
     }
 }
 
-/// A greeted connection: who talks, and what has been counted.
+/// The state of an authenticated connection.
 struct Talk {
     peer: NodeId,
     class: Class,
     speech: Arc<Speech>,
-    /// Of requests, of answers.
+    /// For requests and for responses.
     seals: std::sync::Mutex<(Seal, Seal)>,
     shared: Arc<Shared>,
 }
 
-/// Why a connection is closed without an answer.
+/// Why a connection is closed without a response.
 #[derive(Debug, thiserror::Error)]
 enum Unfit {
-    #[error("no request of ours")]
+    #[error("not a Cairn RPC request")]
     Foreign,
     #[error(transparent)]
     Inbound(#[from] InboundError),
-    #[error("a request did not arrive in time")]
+    #[error("timed out reading the request")]
     Slow,
-    #[error("the answer took too long")]
+    #[error("timed out handling the request")]
     Late,
-    #[error("garbled: {0}")]
+    #[error("corrupt request: {0}")]
     Garbled(&'static str),
-    #[error("an answer was made that is too long to send: {0}")]
+    #[error("the response is too long: {0}")]
     Answer(#[from] TooLong),
 }
 
@@ -330,7 +322,7 @@ impl Talk {
         let answered = self.try_answer(request).await;
         if let Err(unfit) = &answered {
             self.shared.meter.0.broken.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!(peer = %self.peer, class = %self.class, %unfit, "a connection is closed");
+            tracing::warn!(peer = %self.peer, class = %self.class, error = %unfit, "closing a peer connection after an error");
         }
         answered
     }
@@ -345,7 +337,7 @@ impl Talk {
         };
         let class = self.class;
         let accept = |preamble: &crate::message::Preamble| match preamble.shape {
-            Shape::Unproven if class != Class::Bulk => Err(Malformed("a chunk outside the class for chunks")),
+            Shape::Unproven if class != Class::Bulk => Err(Malformed("chunk data outside the bulk class")),
             _ => Ok(()),
         };
         let taken = Inbound::take(request.into_body(), seal, Some(&self.shared.memory), accept);
@@ -374,8 +366,8 @@ impl Talk {
         };
         check_lengths(&reply.head, &reply.body)?;
         self.speech.answer();
-        // After a stream that its service did not read to the end, more of it may still come: it silences nobody, and
-        // callers never use such a connection again.
+        // If the service did not consume a request stream, more of it may arrive, and that must not close the write
+        // gate. Clients never reuse such a connection.
         let speech = (!streams).then(|| self.speech.clone());
         let address = Address { status, ..Address::default() };
         Ok(hyper::Response::new(Outbound::new(address, answer_seal, reply.head, reply.body, speech)))

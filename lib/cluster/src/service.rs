@@ -1,4 +1,4 @@
-//! What answers calls: services by number, each with methods by number.
+//! The interface of RPC services. Services and their methods are identified by number.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,82 +12,72 @@ use futures::future::BoxFuture;
 use crate::class::Class;
 use crate::message::Payload;
 
-/// The number of a service, the same in every release.
+/// Identifies a service. The numbers are stable across releases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServiceId(pub u8);
 
 impl ServiceId {
-    /// Drives of a node: `chunks.rs`.
+    /// Remote drive access; see `chunks.rs`.
     pub const CHUNKS: Self = Self(1);
-    /// Raft's messages.
     pub const RAFT: Self = Self(2);
-    /// Who is alive: `membership.rs`.
+    /// Gossip or heartbeats; see `membership.rs`.
     pub const MEMBERSHIP: Self = Self(3);
-    /// What nodes ask of each other beside: joining, forwarded proposals, status.
+    /// Other requests between nodes: joining, forwarded proposals and status.
     pub const CONTROL: Self = Self(4);
 }
 
-/// The number of a method within its service.
+/// Identifies a method within its service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Method(pub u8);
 
-/// A call as its service sees it. Who asks was proven by the greeting.
+/// An incoming request. The sender was authenticated by the handshake.
 #[derive(Debug)]
 pub struct Request {
-    /// The node that asks.
     pub from: NodeId,
-    /// On which kind of connection.
     pub class: Class,
-    /// What it asks.
     pub method: Method,
-    /// How long it still waits. The answer is dropped after that, and so is the future that makes it.
+    /// The time until the caller's deadline, after which the handler's future is dropped.
     pub patience: Duration,
-    /// The arguments, under the message's tag.
+    /// The encoded arguments, covered by the MAC.
     pub head: Bytes,
-    /// What came with them.
     pub body: Payload,
 }
 
-/// What a call is answered.
 #[derive(Debug)]
 pub struct Reply {
-    /// The result, under the message's tag.
+    /// The encoded result, covered by the MAC.
     pub head: Bytes,
-    /// What goes with it.
     pub body: Payload,
 }
 
 impl Reply {
-    /// A result without more.
     pub fn head(head: impl Into<Bytes>) -> Self {
         Self { head: head.into(), body: Payload::empty() }
     }
 }
 
-/// Why a call was not taken on. Nothing was done: it may be made again, elsewhere or later. What a service did and how it
-/// failed is its own affair, inside its answers.
+/// Why a request was not executed. It is safe to retry, later or on another node. A service reports its own errors
+/// within its replies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[repr(u8)]
 pub enum Declined {
-    /// No such service runs there. Ask a node with that role.
-    #[error("no such service runs there")]
+    #[error("the node does not run this service")]
     NoService = 1,
-    /// An older release that does not know the method. Do without it.
-    #[error("it does not know this method")]
+    /// The node runs an older release.
+    #[error("the method is not supported")]
     NoMethod = 2,
-    /// The arguments make no sense to it. A mistake of the caller, or of an older release.
-    #[error("it does not understand the arguments")]
+    /// A bug in the caller, or the node runs an older release.
+    #[error("invalid arguments")]
     NotUnderstood = 3,
-    /// More is under way there than it takes. Wait, or ask another.
-    #[error("it is busy")]
+    #[error("the node is busy")]
     Busy = 4,
-    /// It is starting or stopping. Ask another.
-    #[error("it is not ready")]
+    /// The node is starting or stopping.
+    #[error("the node is not ready")]
     NotReady = 5,
 }
 
 impl Declined {
-    /// The inverse of `as u8`. A reason that only a later release knows counts as `NotReady`: nothing was done.
+    /// The inverse of `as u8`. An unknown status from a later release maps to `NotReady`.
     pub(crate) const fn from_status(status: u8) -> Option<Self> {
         match status {
             0 => None,
@@ -100,37 +90,34 @@ impl Declined {
     }
 }
 
-/// Why a request got no answer of any kind.
+/// Why a service produced no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// The caller is told so, and knows that nothing was done.
+    /// The reason is sent to the caller.
     #[error(transparent)]
     Declined(#[from] Declined),
-    /// What came cannot be what was sent: the connection is closed without a word, and the caller counts the call as lost.
-    #[error("what came is not what was sent: {0}")]
+    /// The request was corrupted in transit. The connection is closed, and the caller sees an unknown outcome.
+    #[error("corrupt request: {0}")]
     Garbled(&'static str),
 }
 
-/// Something that answers calls from other nodes.
+/// Handles requests from other nodes.
 ///
-/// The future is dropped when the caller has gone or has waited long enough: what must not stop halfway runs in a task of
-/// its own.
+/// The future is dropped if the caller disconnects or times out. Work that must not be cancelled has to run in its own
+/// task.
 pub trait Service: Send + Sync + fmt::Debug + 'static {
-    /// Answers one call.
     fn answer(&self, request: Request) -> BoxFuture<'_, Result<Reply, Failure>>;
 }
 
-/// The services of one process. Made before the listener starts, and never changed: a service that is not ready says so
-/// itself.
+/// The services of one process, fixed before the listener starts. A service that is not ready declines requests.
 #[derive(Debug, Clone, Default)]
 pub struct Services(BTreeMap<ServiceId, Arc<dyn Service>>);
 
 impl Services {
-    /// Adds one.
     #[must_use]
     pub fn with(mut self, id: ServiceId, service: Arc<dyn Service>) -> Self {
         let before = self.0.insert(id, service);
-        assert!(before.is_none(), "two services with the number {}", id.0);
+        assert!(before.is_none(), "duplicate service id {}", id.0);
         self
     }
 

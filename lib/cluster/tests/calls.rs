@@ -1,6 +1,6 @@
-//! Calls between two nodes: what arrives, what is refused, what a caller learns when things break.
+//! Tests of RPCs between two nodes, including limits, timeouts and network faults.
 
-#![allow(clippy::unwrap_used, reason = "a test says what it expects by failing")]
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 mod support;
 
@@ -25,7 +25,7 @@ fn echo(method: u8, head: impl Into<Bytes>) -> Call {
 }
 
 #[tokio::test]
-async fn calls_are_answered_over_tcp_on_every_class() {
+async fn calls_succeed_over_tcp_in_every_class() {
     let (a, b) = Node::tcp_pair().await;
     for class in Class::ALL {
         for length in [0, 1, 1000, 100_000, SEALED_BYTES_MAX] {
@@ -43,7 +43,7 @@ async fn calls_are_answered_over_tcp_on_every_class() {
 }
 
 #[tokio::test]
-async fn what_is_too_long_is_refused_before_it_is_sent() {
+async fn oversized_request_is_rejected_before_sending() {
     let (a, b) = Node::tcp_pair().await;
     let long = Payload::Sealed(Bytes::from(vec![0; SEALED_BYTES_MAX + 1]));
     let call = echo(Echo::BACK, &b""[..]).with_body(long);
@@ -54,7 +54,7 @@ async fn what_is_too_long_is_refused_before_it_is_sent() {
 }
 
 #[tokio::test]
-async fn streams_of_any_length_pass_both_ways_at_once() {
+async fn streams_of_any_length_are_echoed() {
     let (a, b) = Node::tcp_pair().await;
     let lengths = [1, FRAME_BYTES_MAX, 3 * FRAME_BYTES_MAX + 17, 0, 5000, FRAME_BYTES_MAX + 1];
     for count in [0, 1, 60] {
@@ -70,16 +70,16 @@ async fn streams_of_any_length_pass_both_ways_at_once() {
 }
 
 #[tokio::test]
-async fn a_stream_that_breaks_off_is_never_a_short_one() {
+async fn interrupted_stream_is_an_error() {
     let (a, b) = Node::tcp_pair().await;
     let parts = [Ok(Bytes::from_static(b"begun")), Err(StreamFault("the disk failed".to_owned()))];
     let frames = futures::stream::iter(parts).boxed();
     let call = echo(Echo::SUM, &b""[..]).with_body(Payload::Frames(frames));
     let lost = a.pool.call(b.id, Class::Bulk, call, PATIENCE).await.unwrap_err();
     assert!(lost.may_have_happened(), "{lost}");
-    // The service saw it break, or was dropped at the same moment; it never took it for whole.
+    // The service saw the error or was cancelled; it never treated the stream as complete.
     assert!(b.echo.sums().iter().all(Option::is_none));
-    // The same in the other direction: the answer ends with an error, or never began.
+    // In the other direction, the response either ends with an error or never starts.
     match a.pool.call(b.id, Class::Bulk, echo(Echo::BREAK_OFF, &b""[..]), PATIENCE).await {
         Ok(answer) => {
             let Payload::Frames(frames) = answer.body else { panic!("{:?}", answer.body) };
@@ -91,7 +91,7 @@ async fn a_stream_that_breaks_off_is_never_a_short_one() {
 }
 
 #[tokio::test]
-async fn declined_calls_did_not_happen_and_leave_the_connection_usable() {
+async fn declined_call_has_no_effect_and_keeps_connection() {
     let (a, b) = Node::tcp_pair().await;
     let declined = async |call| match a.pool.call(b.id, Class::Control, call, PATIENCE).await {
         Err(error @ CallError::Declined(_, why)) => {
@@ -107,18 +107,18 @@ async fn declined_calls_did_not_happen_and_leave_the_connection_usable() {
 }
 
 #[tokio::test]
-async fn nobody_there_wrong_node_unknown_node() {
+async fn unknown_wrong_and_unreachable_nodes_give_distinct_errors() {
     let (a, b) = Node::tcp_pair().await;
     let call = async |node, patience| a.pool.call(node, Class::Control, echo(Echo::BACK, &b""[..]), patience).await;
     assert!(matches!(call(NodeId(77), PATIENCE).await, Err(CallError::Unknown(_))));
     a.pool.set_address(NodeId(77), b.listener.address());
     let wrong = call(NodeId(77), PATIENCE).await.unwrap_err();
     assert!(matches!(wrong, CallError::Refused(_, Refusal::WrongNode(node)) if node == b.id), "{wrong}");
-    // Whoever is there is found by address.
+    // A call by address accepts any node.
     let at = Target::At(b.listener.address());
     let answer = a.pool.call(at, Class::Control, echo(Echo::BACK, &b""[..]), PATIENCE).await.unwrap();
     assert_eq!(answer.from, b.id);
-    // After a failed attempt the peer rests, and callers hear so at once.
+    // After a failed attempt, calls fail immediately during the backoff.
     let address = b.listener.address();
     b.listener.stop().await;
     a.pool.set_address(NodeId(78), address);
@@ -127,14 +127,14 @@ async fn nobody_there_wrong_node_unknown_node() {
 }
 
 #[tokio::test]
-async fn a_restarted_peer_is_called_again_without_a_lost_call() {
+async fn calls_resume_after_peer_restart() {
     let (a, b) = Node::tcp_pair().await;
     let call = || echo(Echo::BACK, &b""[..]);
     join_all((0..8).map(|_| a.pool.call(b.id, Class::Control, call(), PATIENCE))).await;
     let address = b.listener.address();
     b.listener.stop().await;
     let again = Node::tcp_at(b.id, address, &SECRET).await;
-    // The idle connections are dead. Their end is seen, or nothing of the call was sent on them.
+    // The idle connections are dead. The pool either notices this or finds that nothing was sent.
     tokio::task::yield_now().await;
     for _ in 0..20 {
         match a.pool.call(b.id, Class::Control, call(), PATIENCE).await {
@@ -146,13 +146,13 @@ async fn a_restarted_peer_is_called_again_without_a_lost_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadline_covers_a_silent_peer_and_a_full_pool() {
+async fn deadline_covers_unresponsive_peer_and_full_pool() {
     let network = SimulatedNetwork::new(1);
     let a = Node::simulated(&network, 1).await;
     let b = Node::simulated(&network, 2).await;
     a.knows(&b);
     let second = Duration::from_secs(1);
-    // As many calls as there are connections, none answered; one more finds no place.
+    // Occupy every connection with a call that hangs, so that the next call finds none.
     let hanging = join_all(
         (0..Class::Raft.calls_max()).map(|_| a.pool.call(b.id, Class::Raft, echo(Echo::HANG, &b""[..]), 2 * second)),
     );
@@ -167,12 +167,12 @@ async fn a_deadline_covers_a_silent_peer_and_a_full_pool() {
     let (hanging, crowded, other_class) = tokio::join!(hanging, crowded, other_class);
     for answer in hanging {
         let late = answer.unwrap_err();
-        // Both ends count the same patience; whichever is first, the caller must not believe that nothing happened.
+        // Both sides use the same timeout. Whichever expires first, the outcome must be reported as unknown.
         assert!(late.may_have_happened(), "{late}");
     }
     assert!(matches!(crowded, Err(CallError::Crowded(_))), "{crowded:?}");
     other_class.unwrap();
-    // And a machine that vanished: the call ends in time.
+    // A call to a partitioned machine also ends at its deadline.
     network.part(machine(1), machine(2));
     let begun = tokio::time::Instant::now();
     let late = a.pool.call(b.id, Class::Control, echo(Echo::BACK, &b""[..]), second).await.unwrap_err();
@@ -181,7 +181,7 @@ async fn a_deadline_covers_a_silent_peer_and_a_full_pool() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lane_keeps_the_order_of_calls_and_mends_itself() {
+async fn lane_preserves_order_and_reconnects() {
     let network = SimulatedNetwork::new(2);
     let a = Node::simulated(&network, 1).await;
     let b = Node::simulated(&network, 2).await;
@@ -202,9 +202,9 @@ async fn a_lane_keeps_the_order_of_calls_and_mends_itself() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn on_a_network_that_cuts_and_corrupts_no_answer_is_wrong() {
+async fn faulty_network_never_yields_wrong_response() {
     let seed: u64 = std::env::var("CAIRN_SEED").map_or(7, |seed| seed.parse().unwrap());
-    eprintln!("CAIRN_SEED={seed} replays it");
+    eprintln!("replay with CAIRN_SEED={seed}");
     let network = SimulatedNetwork::new(seed);
     let a = Node::simulated(&network, 1).await;
     let b = Node::simulated(&network, 2).await;
@@ -229,16 +229,15 @@ async fn on_a_network_that_cuts_and_corrupts_no_answer_is_wrong() {
             }
         }
     }
-    assert!(answered > 100 && failed > 20, "{answered} answered, {failed} failed: faults and calls were mixed");
+    assert!(answered > 100 && failed > 20, "expected both outcomes: {answered} succeeded, {failed} failed");
     network.set_faults(Faults::default());
     tokio::time::sleep(Duration::from_secs(3)).await;
     pool.call(b.id, Class::Control, echo(Echo::BACK, &b""[..]), PATIENCE).await.unwrap();
 }
 
-/// A peer that stops in the middle of a request, or of reading an answer, is given up by the other end, long before the
-/// caller's own patience ends.
+/// The server drops a peer that stalls while sending a request or reading a response, well before the caller's timeout.
 #[tokio::test(start_paused = true)]
-async fn whoever_stops_in_the_middle_is_given_up() {
+async fn stalled_peer_is_disconnected() {
     let (patience, travel) = (Duration::from_secs(300), Duration::from_millis(10));
     for answering in [false, true] {
         let network = SimulatedNetwork::new(3);

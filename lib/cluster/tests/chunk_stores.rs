@@ -1,6 +1,6 @@
-//! One conformance suite for a drive in this process, across loopback, and across a network that cuts and corrupts.
+//! Runs the `ChunkStore` conformance suite on a local drive, over loopback, and over a faulty network.
 
-#![allow(clippy::unwrap_used, reason = "a test says what it expects by failing")]
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 mod support;
 
@@ -75,13 +75,13 @@ async fn connected(
     (RemoteDrive::new(pool, OWNER, DRIVE), listener)
 }
 
-/// A drive, and another node's view of it. The listener lives as long as the view.
+/// A drive as seen from another node, together with the listener that serves it.
 #[derive(Debug)]
 struct Across {
     remote: Arc<RemoteDrive>,
-    /// Says again what a caller said whose call was lost, as the layers above do.
+    /// Whether to retry failed calls, as higher layers do.
     stubborn: bool,
-    /// What the other node has.
+    /// The drives of the serving node.
     theirs: Arc<Drives>,
     _listener: Listener,
 }
@@ -136,7 +136,7 @@ impl ChunkStore for Across {
         async move {
             loop {
                 let slice = self.again(|| self.remote.get(name, range.clone())).await?;
-                // What a flipped bit made of a chunk on its way is found by its reader, who asks again.
+                // The reader detects corruption in transit and retries.
                 if !self.stubborn || slice.clone().verified(&name).is_ok() {
                     return Ok(slice);
                 }
@@ -155,7 +155,7 @@ impl ChunkStore for Across {
 
     fn delete(&self, name: ChunkName) -> BoxFuture<'_, Result<bool, ChunkError>> {
         async move {
-            // A delete whose answer was lost says "not there" when it is asked again, so this asks first.
+            // A retried delete reports that the chunk did not exist, so check beforehand.
             let there = !self.stubborn || self.head(name).await.is_ok();
             let deleted = self.again(|| self.remote.delete(name)).await?;
             Ok(if self.stubborn { there } else { deleted })
@@ -181,7 +181,7 @@ impl ChunkStore for Across {
 }
 
 #[tokio::test]
-async fn the_suite_over_a_local_drive() {
+async fn local_drive_conforms() {
     let made = Cell::new(0);
     conformance::all(|| async {
         made.set(made.get() + 1);
@@ -191,7 +191,7 @@ async fn the_suite_over_a_local_drive() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_suite_over_loopback() {
+async fn remote_drive_conforms_over_loopback() {
     let made = Cell::new(0);
     conformance::all(|| async {
         made.set(made.get() + 1);
@@ -201,9 +201,9 @@ async fn the_suite_over_loopback() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_suite_over_a_network_that_cuts_delays_and_corrupts() {
+async fn remote_drive_conforms_over_faulty_network() {
     let seed: u64 = std::env::var("CAIRN_SEED").map_or(11, |seed| seed.parse().unwrap());
-    eprintln!("CAIRN_SEED={seed} replays it");
+    eprintln!("replay with CAIRN_SEED={seed}");
     let made = Cell::new(seed);
     conformance::all(|| async {
         made.set(made.get() + 1);
@@ -215,7 +215,7 @@ async fn the_suite_over_a_network_that_cuts_delays_and_corrupts() {
     .await;
 }
 
-/// A node of the release before, which deletes one by one.
+/// A node of an older release, without batched deletes.
 #[derive(Debug)]
 struct Older(Arc<dyn Service>);
 
@@ -229,10 +229,10 @@ impl Service for Older {
 }
 
 #[tokio::test]
-async fn neighbours_go_with_one_call_and_an_older_node_deletes_the_one() {
+async fn batched_delete_falls_back_to_single_delete_on_older_node() {
     for older in [false, true] {
         let (drive, entropy) = (local(1), SeededEntropy::new(1));
-        // The first segment is full after eight.
+        // Eight chunks fill the first segment.
         for counter in 0..9 {
             drive.put(record(name(counter, 0), 1_000_000)).await.unwrap();
         }
@@ -247,7 +247,7 @@ async fn neighbours_go_with_one_call_and_an_older_node_deletes_the_one() {
     }
 }
 
-/// Puts over a bad network onto a disk that loses power: whatever was acknowledged is there afterwards, whole.
+/// Writes over a faulty network to a disk that loses power, and checks that every acknowledged chunk is intact.
 async fn lose_power(seed: u64) -> (usize, usize) {
     let entropy = SeededEntropy::new(seed);
     let files = FaultyFiles::new(seed, FaultPlan::default());
@@ -259,12 +259,12 @@ async fn lose_power(seed: u64) -> (usize, usize) {
     files.power_off_after(entropy.next_u64() % 400);
     let records: Vec<_> =
         (0..120).map(|counter| record(name(counter, 0), (entropy.next_u64() % 40_000) as usize)).collect();
-    // Each is tried once: a caller that asks again and again never learns that the disk is gone.
+    // Do not retry, since the disk never comes back.
     let answers = join_all(records.iter().map(|record| across.remote.put(record.clone()))).await;
     let acked: BTreeSet<_> =
         records.iter().zip(&answers).filter(|(_, answer)| answer.is_ok()).map(|(r, _)| *r.head.name()).collect();
     drop((across, drive));
-    // The tasks of the connections hold the drive until they have seen the end.
+    // The connection tasks hold the drive until they see the connection close.
     tokio::time::sleep(Duration::from_secs(1)).await;
     files.crash();
     files.stop_faults();
@@ -272,7 +272,7 @@ async fn lose_power(seed: u64) -> (usize, usize) {
     for record in records.iter().filter(|record| acked.contains(record.head.name())) {
         assert_holds(&*again, record).await;
     }
-    // What was not acknowledged is there whole or not at all.
+    // An unacknowledged chunk is either intact or absent.
     for stat in again.list(None, usize::MAX).await.unwrap() {
         let record = records.iter().find(|record| *record.head.name() == stat.name).unwrap();
         assert_holds(&*again, record).await;
@@ -281,25 +281,24 @@ async fn lose_power(seed: u64) -> (usize, usize) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_acknowledged_across_a_bad_network_survives_a_power_cut() {
+async fn acknowledged_remote_puts_survive_power_failure() {
     let (first, seeds) = match std::env::var("CAIRN_SEED") {
         Ok(seed) => (seed.parse().unwrap(), 1),
         Err(_) => (1, 30),
     };
     let (mut acked, mut failed) = (0, 0);
     for seed in first..first + seeds {
-        eprintln!("CAIRN_SEED={seed} replays it");
+        eprintln!("replay with CAIRN_SEED={seed}");
         let (a, f) = lose_power(seed).await;
         acked += a;
         failed += f;
     }
-    assert!(seeds == 1 || acked > 100 && failed > 100, "{acked} acknowledged, {failed} failed: both were tried");
+    assert!(seeds == 1 || acked > 100 && failed > 100, "expected both outcomes: {acked} acknowledged, {failed} failed");
 }
 
-/// A drive that breaks what it stores, or claims what it did not do, cannot be told apart by a test of the network; one
-/// that gives wrong bytes to the wire can.
+/// The service must verify chunk data itself, because the message MAC does not cover it.
 #[tokio::test(start_paused = true)]
-async fn wrong_bytes_on_their_way_to_a_drive_never_reach_it() {
+async fn chunk_corrupted_in_transit_is_not_stored() {
     let network = SimulatedNetwork::new(3);
     let drive = local(3);
     let across = Across::over(&network, drive.clone(), false, 3).await;
@@ -314,14 +313,14 @@ async fn wrong_bytes_on_their_way_to_a_drive_never_reach_it() {
         }
         tokio::time::sleep(Duration::from_secs(5)).await;
     }
-    assert!(refused > 5, "{refused} puts met a flipped bit");
+    assert!(refused > 5, "{refused} puts were corrupted");
     for stat in drive.list(None, usize::MAX).await.unwrap() {
         drive.read_back(stat.name).await.unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_gone_is_said_to_be_and_comes_back() {
+async fn health_reflects_unreachable_node_and_missing_drive() {
     let network = SimulatedNetwork::new(4);
     let across = Across::over(&network, local(4), false, 4).await;
     let here = record(name(1, 0), 5000);
@@ -330,17 +329,17 @@ async fn a_node_that_is_gone_is_said_to_be_and_comes_back() {
     network.part(machine(1), machine(2));
     assert!(matches!(across.put(record(name(2, 0), 10)).await, Err(ChunkError::Unavailable(..))));
     let health = across.health();
-    assert!(health.writable.is_err(), "nobody writes to a drive that does not answer");
-    assert_eq!(health.chunks, 1, "its figures are the last ones");
+    assert!(health.writable.is_err(), "an unreachable drive must not be writable");
+    assert_eq!(health.chunks, 1, "the last statistics are retained");
     network.heal();
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert_eq!(across.remote.refresh().await.unwrap().writable, Ok(()));
     assert_holds(&across, &here).await;
-    // The node came up without it, and lives.
+    // The node is alive but started without the drive.
     let drive = across.theirs.remove(DRIVE).unwrap();
     assert!(matches!(across.remote.refresh().await, Err(ChunkError::Unavailable(DRIVE, _))));
     assert!(across.get(name(1, 0), 0..1).await.is_err());
-    assert!(across.health().writable.is_err(), "nobody writes to a drive that is not there");
+    assert!(across.health().writable.is_err(), "a missing drive must not be writable");
     across.theirs.insert(drive);
     assert_eq!(across.remote.refresh().await.unwrap().writable, Ok(()));
     // A drive that this node never had.

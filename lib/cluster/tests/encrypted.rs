@@ -1,6 +1,6 @@
-//! Nodes that speak TLS with each other: what goes over the wire, who is believed, and how a cluster goes over to it.
+//! Tests of inter-node TLS: confidentiality, certificate verification, migration and renewal.
 
-#![allow(clippy::unwrap_used, reason = "a test says what it expects by failing")]
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 mod support;
 
@@ -24,15 +24,15 @@ use rustls::sign::CertifiedKey;
 use support::middle::{Middle, unchanged};
 use support::{Echo, Node, PATIENCE, SECRET, loopback};
 
-/// What would be seen on the wire if it were not encrypted.
+/// A payload that is easy to find in a traffic capture.
 const SAID: [u8; 3000] = [b'x'; 3000];
 
-#[expect(deprecated, reason = "as the gateway says")]
+#[expect(deprecated, reason = "uses the same provider as the gateway")]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// An authority that signs certificates.
+/// A certificate authority.
 struct Authority(Issuer<'static, KeyPair>, RootCertStore);
 
 impl Authority {
@@ -45,12 +45,12 @@ impl Authority {
         Self(Issuer::new(params, key), roots)
     }
 
-    /// A certificate for a name that no node has.
+    /// Issues a certificate with a name that matches no node.
     fn certify(&self) -> Arc<CertifiedKey> {
         self.certify_for(Vec::new())
     }
 
-    /// The same for some uses alone.
+    /// Issues a certificate that is restricted to the given uses.
     fn certify_for(&self, usages: Vec<ExtendedKeyUsagePurpose>) -> Arc<CertifiedKey> {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec!["nodes.example.org".to_owned()]).unwrap();
@@ -85,7 +85,7 @@ async fn call(from: &Node, to: &Node) -> Result<(), CallError> {
 }
 
 #[tokio::test]
-async fn nobody_reads_along() {
+async fn traffic_is_encrypted() {
     let authority = Authority::draw();
     let (a, b) = (encrypted(1, authority.papers(), false).await, encrypted(2, authority.papers(), false).await);
     let (c, d) = (plain(3).await, plain(4).await);
@@ -105,7 +105,7 @@ async fn nobody_reads_along() {
 }
 
 #[tokio::test]
-async fn a_secret_alone_opens_no_door() {
+async fn secret_without_trusted_certificate_is_rejected() {
     let (ours, theirs) = (Authority::draw(), Authority::draw());
     let (node, forged) = (encrypted(1, ours.papers(), false).await, encrypted(2, theirs.papers(), false).await);
     let bare = plain(3).await;
@@ -113,22 +113,22 @@ async fn a_secret_alone_opens_no_door() {
         (&forged, &node, "certificate"),
         (&node, &forged, "certificate"),
         (&bare, &node, "TLS"),
-        (&node, &bare, "does not speak TLS"),
+        (&node, &bare, "does not use TLS"),
     ] {
         let error = call(from, to).await.unwrap_err();
         assert!(matches!(error, CallError::Unreachable(..)) && error.to_string().contains(why), "{error}");
         assert_eq!(to.listener.counts().requests, 0);
     }
-    // Papers that nobody would believe are noticed where they are made.
+    // Credentials that peers would reject fail at construction.
     let fit = |certified| Papers::new(certified, Arc::new(ours.1.clone()), provider()).is_ok();
     assert!(!fit(theirs.certify()));
     let (server, client) = (ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth);
-    assert!(!fit(ours.certify_for(vec![server.clone()])), "a node calls others, too");
+    assert!(!fit(ours.certify_for(vec![server.clone()])), "a node also acts as a client");
     assert!(fit(ours.certify_for(vec![server, client])));
 }
 
 #[tokio::test]
-async fn a_cluster_goes_over_to_it_node_by_node() {
+async fn cluster_migrates_to_tls_node_by_node() {
     let authority = Authority::draw();
     let before = plain(1).await;
     let between = encrypted(2, authority.papers(), true).await;
@@ -142,7 +142,7 @@ async fn a_cluster_goes_over_to_it_node_by_node() {
 }
 
 #[tokio::test]
-async fn certificates_are_renewed_while_nodes_talk() {
+async fn certificate_renewal_keeps_open_connections() {
     let (old, new) = (Authority::draw(), Authority::draw());
     let network = Arc::new(TlsNetwork::over(TcpNetwork::shared(), old.papers(), false));
     let node = Node::start(NodeId(1), &SECRET, loopback(), network.clone(), SystemEntropy::shared()).await;
@@ -150,7 +150,7 @@ async fn certificates_are_renewed_while_nodes_talk() {
     call(&early, &node).await.unwrap();
     assert!(call(&late, &node).await.is_err());
     network.renew(new.papers());
-    // A connection that is open stays; what begins from now on needs the new authority.
+    // Open connections remain, while new ones require the new CA.
     call(&early, &node).await.unwrap();
     late.pool.forget(node.id);
     call(&late, &node).await.unwrap();

@@ -1,6 +1,6 @@
-//! Who is alive: by gossip over loopback, by heartbeats on a simulated network. What one promises the other must keep.
+//! Tests of both membership implementations: gossip over loopback, and heartbeats on a simulated network.
 
-#![allow(clippy::unwrap_used, reason = "a test says what it expects by failing")]
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 mod support;
 
@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use support::{SECRET, key, loopback, machine};
 
-/// Elapsed time is tokio's, so that a paused runtime moves it; the calendar is nonsense of its own for each node.
+/// Uses tokio's monotonic time, and a different, meaningless wall clock on each node.
 #[derive(Debug)]
 struct WrongCalendar {
     begun: Instant,
@@ -41,7 +41,7 @@ impl Clock for WrongCalendar {
     }
 }
 
-/// One member; dropping it is its end.
+/// A running member, stopped on drop.
 struct Member {
     id: NodeId,
     address: SocketAddr,
@@ -105,7 +105,7 @@ impl Member {
         self.membership.members().standing(of)
     }
 
-    /// Waits until the list satisfies something; the bound is the test's promise.
+    /// Waits until the member list satisfies `holds`, and fails after `bound`.
     async fn until(&self, what: &str, bound: Duration, holds: impl Fn(&Members) -> bool) {
         let mut watch = self.membership.watch();
         let waited = timeout(bound, watch.wait_for(|members| holds(members))).await;
@@ -118,7 +118,7 @@ fn all_alive(others: usize) -> impl Fn(&Members) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn five_nodes_gossip_one_stops_and_a_stranger_is_never_a_member() {
+async fn gossip_detects_failure_and_excludes_unauthenticated_node() {
     let detection = Detection::new(Duration::from_millis(200), Duration::from_secs(3));
     let first = Member::gossip(1, 1, &SECRET, &[], detection).await;
     let seeds = [first.address];
@@ -129,14 +129,14 @@ async fn five_nodes_gossip_one_stops_and_a_stranger_is_never_a_member() {
     let stranger = Member::gossip(66, 1, &[8; 32], &seeds, detection).await;
     let bound = Duration::from_secs(30);
     for member in &members {
-        member.until("all are found", bound, all_alive(4)).await;
+        member.until("all nodes are discovered", bound, all_alive(4)).await;
     }
-    // What one announces all others learn.
+    // An announcement reaches all other nodes.
     let mut profile = Profile::at(members[1].address);
     profile.drives = vec![DriveSummary { drive: DriveId(9), writable: false, available_bytes: 77 }];
     members[1].membership.announce(profile.clone()).unwrap();
     for member in members.iter().filter(|member| member.id != NodeId(2)) {
-        member.until("the news spread", bound, |list| list.0[&NodeId(2)].profile.as_ref() == Some(&profile)).await;
+        member.until("the announcement is received", bound, |list| list.0[&NodeId(2)].profile.as_ref() == Some(&profile)).await;
     }
     let stopped = members.pop().unwrap();
     let (begun, gone) = (Instant::now(), stopped.id);
@@ -144,13 +144,13 @@ async fn five_nodes_gossip_one_stops_and_a_stranger_is_never_a_member() {
     for member in &members {
         member.until("it is suspect", bound, |list| list.standing(gone) != Standing::Alive).await;
     }
-    // Twice the longest silence: this machine may be busy with other things.
+    // Allow twice the detection time, since the machine may be busy.
     assert!(begun.elapsed() < 2 * detection.silence_max() + Duration::from_secs(3), "{:?}", begun.elapsed());
     for member in &members {
         member.until("it is dead", bound, |list| list.standing(gone) == Standing::Dead).await;
-        member.until("the others live", bound, all_alive(3)).await;
+        member.until("the other nodes are alive", bound, all_alive(3)).await;
     }
-    // The same node in its next start, at another address.
+    // Restart the node at a different address.
     let again = Member::gossip(gone.0, 2, &SECRET, &seeds, detection).await;
     for member in &members {
         member
@@ -159,9 +159,9 @@ async fn five_nodes_gossip_one_stops_and_a_stranger_is_never_a_member() {
                     && list.0[&gone].profile.as_ref().is_some_and(|profile| profile.address == again.address)
             })
             .await;
-        assert!(!member.membership.members().0.contains_key(&stranger.id), "a stranger is a member");
+        assert!(!member.membership.members().0.contains_key(&stranger.id), "an unauthenticated node became a member");
     }
-    assert!(stranger.membership.members().0.is_empty(), "a stranger learns of nobody");
+    assert!(stranger.membership.members().0.is_empty(), "an unauthenticated node discovered members");
 }
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -171,7 +171,7 @@ fn simulated() -> Detection {
 }
 
 #[tokio::test(start_paused = true)]
-async fn five_nodes_beat_one_stops_and_comes_back_whatever_their_calendars_say() {
+async fn heartbeats_detect_failure_regardless_of_wall_clock() {
     let network = SimulatedNetwork::new(1);
     network.set_faults(Faults { delay: Duration::ZERO..=Duration::from_millis(80), ..Faults::default() });
     let mut members = Vec::new();
@@ -179,7 +179,7 @@ async fn five_nodes_beat_one_stops_and_comes_back_whatever_their_calendars_say()
         members.push(Member::beating(&network, number, 1, simulated()).await);
     }
     for member in &members {
-        member.until("all are found", 10 * SECOND, all_alive(4)).await;
+        member.until("all nodes are discovered", 10 * SECOND, all_alive(4)).await;
     }
     sleep(100 * SECOND).await;
     for member in &members {
@@ -202,14 +202,14 @@ async fn five_nodes_beat_one_stops_and_comes_back_whatever_their_calendars_say()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_partition_makes_suspects_on_both_sides_and_heals() {
+async fn partition_makes_peers_suspect_until_healed() {
     let network = SimulatedNetwork::new(2);
     let mut members = Vec::new();
     for number in 1..=5 {
         members.push(Member::beating(&network, number, 1, simulated()).await);
     }
     for member in &members {
-        member.until("all are found", 10 * SECOND, all_alive(4)).await;
+        member.until("all nodes are discovered", 10 * SECOND, all_alive(4)).await;
     }
     for one in 1..=3 {
         for other in 4..=5 {
@@ -230,7 +230,7 @@ async fn a_partition_makes_suspects_on_both_sides_and_heals() {
     }
 }
 
-/// What everyone thinks of everyone, second by second, on a network of which the seed decides everything.
+/// Returns every node's view of every other node, once per second, on a seeded faulty network.
 async fn story(seed: u64) -> String {
     let network = SimulatedNetwork::new(seed);
     let delay = Duration::ZERO..=Duration::from_millis(500);
@@ -261,7 +261,7 @@ async fn story(seed: u64) -> String {
 }
 
 #[test]
-fn the_same_seed_tells_the_same_story() {
+fn heartbeats_are_deterministic_for_seed() {
     let run = |seed| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(story(seed))

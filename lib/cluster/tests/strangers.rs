@@ -1,7 +1,7 @@
-//! Whoever has not the secret gets a closed connection and nothing else, whatever he says. Raw sockets: no line of the
-//! project's own calling end is used by an attacker, except to be recorded.
+//! Tests that a peer without the cluster secret gets nothing but a closed connection. Attackers use raw sockets; the
+//! real client is used only to produce traffic to record or modify.
 
-#![allow(clippy::unwrap_used, reason = "a test says what it expects by failing")]
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 mod support;
 
@@ -31,7 +31,7 @@ fn ask(body: &[u8]) -> Call {
     Call::new(ServiceId::CONTROL, Method(Echo::BACK), &b"ask"[..]).with_body(body)
 }
 
-/// Says something, and reads until the other end closes.
+/// Sends bytes and reads until the peer closes the connection.
 async fn say(address: SocketAddr, parts: &[&[u8]]) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).await.unwrap();
     for part in parts {
@@ -40,13 +40,13 @@ async fn say(address: SocketAddr, parts: &[&[u8]]) -> Vec<u8> {
         }
     }
     let mut heard = Vec::new();
-    // A reset is a closed connection too.
+    // A reset also counts as closed.
     let _ = timeout(PATIENCE, stream.read_to_end(&mut heard)).await.expect("the connection is closed");
     heard
 }
 
 #[tokio::test]
-async fn whoever_does_not_greet_hears_nothing() {
+async fn invalid_handshake_gets_no_reply() {
     let node = Node::tcp_at(NodeId(1), loopback(), &SECRET).await;
     let at = node.listener.address();
     let http = b"GET / HTTP/1.1\r\nhost: x\r\n\r\n".repeat(8);
@@ -61,7 +61,7 @@ async fn whoever_does_not_greet_hears_nothing() {
 }
 
 #[tokio::test]
-async fn silent_connections_from_many_addresses_do_not_keep_a_node_out() {
+async fn idle_connections_from_many_addresses_do_not_block_node() {
     let node = Node::tcp_at(NodeId(1), loopback(), &SECRET).await;
     let friend = Node::tcp_at(NodeId(2), loopback(), &SECRET).await;
     let mut silent = Vec::new();
@@ -75,7 +75,7 @@ async fn silent_connections_from_many_addresses_do_not_keep_a_node_out() {
 }
 
 #[tokio::test]
-async fn another_secret_is_a_stranger_in_both_directions() {
+async fn different_secret_is_rejected_in_both_directions() {
     let node = Node::tcp_at(NodeId(1), loopback(), &SECRET).await;
     let other = Node::tcp_at(NodeId(2), loopback(), &[8; 32]).await;
     for (from, to) in [(&node, &other), (&other, &node)] {
@@ -88,7 +88,7 @@ async fn another_secret_is_a_stranger_in_both_directions() {
 }
 
 #[tokio::test]
-async fn whoever_is_slow_is_closed_and_stands_in_nobodys_way() {
+async fn slow_handshake_times_out_without_blocking_others() {
     let node = Node::tcp_at(NodeId(1), loopback(), &SECRET).await;
     let friend = Node::tcp_at(NodeId(2), loopback(), &SECRET).await;
     friend.knows(&node);
@@ -98,12 +98,12 @@ async fn whoever_is_slow_is_closed_and_stands_in_nobodys_way() {
         let mut stream = TcpStream::connect(at).await.unwrap();
         let mut heard = [0; 1];
         loop {
-            // A byte now and then never makes a greeting.
+            // Send bytes too slowly to complete a handshake.
             let _ = stream.write_all(b"C").await;
             match timeout(Duration::from_millis(300), stream.read(&mut heard)).await {
                 Err(_) => {}
                 Ok(Ok(0) | Err(_)) => return begun.elapsed(),
-                Ok(Ok(_)) => panic!("a stranger heard something"),
+                Ok(Ok(_)) => panic!("an unauthenticated peer received data"),
             }
         }
     };
@@ -122,7 +122,7 @@ async fn whoever_is_slow_is_closed_and_stands_in_nobodys_way() {
 }
 
 #[tokio::test]
-async fn an_old_connection_played_back_gets_no_answer() {
+async fn replayed_connection_gets_no_response() {
     let node = Node::tcp_at(NodeId(1), loopback(), &SECRET).await;
     let friend = Node::tcp_at(NodeId(2), loopback(), &SECRET).await;
     let middle = Middle::start(node.listener.address(), unchanged()).await;
@@ -132,18 +132,18 @@ async fn an_old_connection_played_back_gets_no_answer() {
     let whole = middle.recorded(0);
     assert!(whole.len() > GREETING_BYTES + 32 + 50, "the whole call was recorded");
     let heard = say(node.listener.address(), &[&whole]).await;
-    // A welcome for a greeting that was genuine once: random bits, and nothing after them.
+    // A replayed hello receives a welcome, but nothing more.
     assert!(heard.len() <= GREETING_BYTES, "{} bytes", heard.len());
-    assert_eq!(node.listener.counts().requests, 1, "nothing was done twice");
-    // Nor does what the server said, played back to it, or to the caller's own listener.
+    assert_eq!(node.listener.counts().requests, 1, "the request was executed once");
+    // Neither does replaying the server's bytes to the server, or the client's bytes to the client's own listener.
     assert_eq!(say(node.listener.address(), &[&middle.recorded(1)]).await, b"");
     let heard = say(friend.listener.address(), &[&whole]).await;
     assert!(heard.len() <= GREETING_BYTES);
-    assert_eq!(friend.listener.counts().requests, 0, "what a node said is no request to itself");
+    assert_eq!(friend.listener.counts().requests, 0, "a reflected request was not executed");
 }
 
-/// Runs a call through a middle that changes one thing, and asserts that neither a wrong answer nor a second request
-/// comes of it. What the caller read after the greeting is returned.
+/// Makes a call through a proxy that applies `change`, and asserts that any response is correct. Returns the result,
+/// the number of requests executed and the bytes sent by the server.
 async fn tampered(change: Change) -> (Result<(), CallError>, u64, Vec<u8>) {
     let node = Node::tcp_at(NodeId(1), loopback(), &SECRET).await;
     let friend = Node::tcp_at(NodeId(2), loopback(), &SECRET).await;
@@ -158,7 +158,7 @@ async fn tampered(change: Change) -> (Result<(), CallError>, u64, Vec<u8>) {
 }
 
 #[tokio::test]
-async fn no_byte_of_a_request_or_an_answer_can_be_changed() {
+async fn modified_request_or_response_is_rejected() {
     for direction in [0, 1] {
         for at in [3, 20, 40, 70, 95, 100, 125, 130, 160, 185, 190, 200, 210, 230, 250, 900, 2500] {
             let change: Change = Arc::new(move |way, passed, bytes| {
@@ -169,7 +169,8 @@ async fn no_byte_of_a_request_or_an_answer_can_be_changed() {
             });
             let (answer, requests, heard) = tampered(change).await;
             if direction == 0 {
-                // Some bytes of HTTP's own head mean nothing (a space, a letter's case); all others end the connection.
+                // Some HTTP header bytes are insignificant (whitespace, letter case). Changing any other byte closes
+                // the connection.
                 let http = (128..190).contains(&at);
                 assert!(answer.is_err() && requests == 0 || http, "byte {at} of the request: {answer:?}");
                 if answer.is_err() {
@@ -177,14 +178,14 @@ async fn no_byte_of_a_request_or_an_answer_can_be_changed() {
                 }
             } else {
                 let http = (96..140).contains(&at);
-                assert!(answer.is_err() || http, "byte {at} of the answer: {answer:?}");
+                assert!(answer.is_err() || http, "byte {at} of the response: {answer:?}");
             }
         }
     }
 }
 
 #[tokio::test]
-async fn a_stream_cut_short_is_an_error_at_both_ends() {
+async fn truncated_connection_is_an_error_on_both_sides() {
     for direction in [0, 1] {
         for at in [10, 96, 120, 200, 300, 3000] {
             let change: Change = Arc::new(move |way, passed, bytes| {
@@ -196,12 +197,12 @@ async fn a_stream_cut_short_is_an_error_at_both_ends() {
             });
             let (answer, requests, _) = tampered(change).await;
             assert!(answer.is_err(), "direction {direction}, cut at {at}");
-            assert!(requests == 0 || direction == 1, "a request that was cut short at {at} was taken");
+            assert!(requests == 0 || direction == 1, "a request truncated at {at} was accepted");
         }
     }
 }
 
-/// Finds where the requests of a recording begin.
+/// Splits a recording into its requests.
 fn requests(recorded: &[u8]) -> Vec<Vec<u8>> {
     let after_greeting = &recorded[GREETING_BYTES + 32..];
     let starts: Vec<usize> =
@@ -211,8 +212,8 @@ fn requests(recorded: &[u8]) -> Vec<Vec<u8>> {
 }
 
 #[tokio::test]
-async fn requests_that_are_repeated_or_swapped_end_the_connection() {
-    // What a middle does with the second request: sends the first one again in its place, or behind it.
+async fn replayed_request_closes_connection() {
+    // The proxy resends the first request, either instead of the second or after it.
     for behind in [false, true] {
         let node = Node::tcp_at(NodeId(1), loopback(), &SECRET).await;
         let friend = Node::tcp_at(NodeId(2), loopback(), &SECRET).await;
@@ -237,16 +238,16 @@ async fn requests_that_are_repeated_or_swapped_end_the_connection() {
         assert_eq!(second.is_ok(), behind, "{second:?}");
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert_eq!(node.listener.counts().requests, if behind { 2 } else { 1 });
-        assert_eq!(node.listener.counts().broken, 1, "the repetition was seen");
+        assert_eq!(node.listener.counts().broken, 1, "the replay was detected");
         let sent = requests(&middle.recorded(0));
-        assert_eq!(sent.len(), 2, "the caller itself said nothing twice");
+        assert_eq!(sent.len(), 2, "the client sent each request once");
         let heard = String::from_utf8_lossy(&middle.recorded(1)).into_owned();
-        assert!(!heard.contains("400"), "no error page of HTTP");
+        assert!(!heard.contains("400"), "no HTTP error page was sent");
     }
 }
 
 #[tokio::test]
-async fn what_is_injected_is_not_even_answered_with_an_error_page() {
+async fn injected_bytes_get_no_error_page() {
     for injected in
         [&b"GET /secrets HTTP/1.1\r\n\r\n"[..], b"\0\0\0\0\r\n\r\n", b"POST / HTTP/1.1\r\ncontent-length: 0\r\n\r\n"]
     {
@@ -269,8 +270,8 @@ async fn what_is_injected_is_not_even_answered_with_an_error_page() {
 }
 
 #[tokio::test]
-async fn a_version_cannot_be_changed_on_its_way() {
-    // That a newer one is refused by name is shown where greetings are made.
+async fn modified_protocol_version_fails_authentication() {
+    // The handshake's unit tests cover the rejection of a newer version.
     let node = Node::tcp_at(NodeId(1), loopback(), &SECRET).await;
     let friend = Node::tcp_at(NodeId(2), loopback(), &SECRET).await;
     let change: Change = Arc::new(|way, passed, bytes| {
@@ -286,7 +287,7 @@ async fn a_version_cannot_be_changed_on_its_way() {
     assert_eq!(middle.recorded(1), b"");
 }
 
-/// The keys of a node in the midst of a change of the cluster's secret.
+/// The keys of a node during secret rotation.
 fn keys(accepted: &[u8], retired: &[u8]) -> Keys {
     let of = |seed: &u8| support::key(&[*seed; 32]);
     Keys {
@@ -296,7 +297,7 @@ fn keys(accepted: &[u8], retired: &[u8]) -> Keys {
 }
 
 #[tokio::test]
-async fn a_secret_is_changed_while_nodes_talk_and_whoever_has_the_old_one_is_told_and_put_out() {
+async fn secret_rotation_keeps_connectivity_and_rejects_old_secret() {
     let node = Node::tcp_at(NodeId(1), loopback(), &[1; 32]).await;
     let friend = Node::tcp_at(NodeId(2), loopback(), &[1; 32]).await;
     let forgotten = Node::tcp_at(NodeId(3), loopback(), &[1; 32]).await;
@@ -307,7 +308,7 @@ async fn a_secret_is_changed_while_nodes_talk_and_whoever_has_the_old_one_is_tol
         node.knows(other);
         call(other, &node).await.unwrap();
     }
-    // One after the other is told; each step in between works in both directions.
+    // Update one node at a time. Calls work in both directions after each step.
     for (told, accepted, retired) in
         [(&node, &[2, 1][..], &[][..]), (&friend, &[2, 1], &[]), (&friend, &[2], &[1]), (&node, &[2], &[1])]
     {
@@ -315,25 +316,25 @@ async fn a_secret_is_changed_while_nodes_talk_and_whoever_has_the_old_one_is_tol
         call(&friend, &node).await.unwrap();
         call(&node, &friend).await.unwrap();
     }
-    // The connection that was open before is closed, and a new one refused by name.
+    // The existing connection is closed, and a new one is rejected with the reason.
     let error = loop {
         match call(&forgotten, &node).await {
-            // Asked in the very moment at which it is closed.
+            // The call raced with the closing of the connection.
             Err(error) if error.may_have_happened() => {}
             answer => break answer.unwrap_err(),
         }
     };
     assert!(matches!(error, CallError::Refused(_, Refusal::OldSecret)), "{error}");
-    timeout(PATIENCE, forgotten.keys.outdated()).await.expect("it knows that it has slept through something");
+    timeout(PATIENCE, forgotten.keys.outdated()).await.expect("the node detects that it missed a rotation");
     assert!(timeout(Duration::from_millis(50), friend.keys.outdated()).await.is_err());
     assert!(call(&node, &forgotten).await.is_err());
 }
 
 #[tokio::test]
-async fn a_greeting_that_fails_makes_nobody_believe_that_his_secret_is_old() {
+async fn failed_handshake_does_not_mark_secret_outdated() {
     let node = Node::tcp_at(NodeId(1), loopback(), &[2; 32]).await;
     let friend = Node::tcp_at(NodeId(2), loopback(), &[2; 32]).await;
-    // As when the change of a secret has not reached one of them at its end.
+    // One node has not yet seen the last step of a rotation.
     node.keys.replace(keys(&[2], &[1]));
     friend.keys.replace(keys(&[2, 1], &[]));
     let garbled = AtomicBool::new(false);
@@ -348,18 +349,18 @@ async fn a_greeting_that_fails_makes_nobody_believe_that_his_secret_is_old() {
     let error = friend.pool.call(node.id, Class::Control, ask(b"x"), PATIENCE).await.unwrap_err();
     assert!(matches!(error, CallError::Unreachable(..)), "{error}");
     assert!(timeout(Duration::from_millis(50), friend.keys.outdated()).await.is_err());
-    // Who hears of a node tries it at once.
+    // Setting the address resets the backoff.
     friend.pool.set_address(node.id, middle.address);
     friend.pool.call(node.id, Class::Control, ask(b"x"), PATIENCE).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_node_that_is_turned_away_at_a_crowded_door_does_not_take_its_new_secret_for_unknown() {
+async fn dropped_handshake_does_not_mark_secret_outdated() {
     let node = Node::tcp_at(NodeId(1), loopback(), &[2; 32]).await;
     let friend = Node::tcp_at(NodeId(2), loopback(), &[2; 32]).await;
     node.keys.replace(keys(&[2], &[1]));
     friend.keys.replace(keys(&[2, 1], &[]));
-    // The first connection, with the new secret, is closed without a word; the second one, with the old secret, is let in.
+    // The first connection, with the new secret, is closed silently. The second, with the old secret, gets through.
     let turned_away = AtomicBool::new(false);
     let change: Change = Arc::new(move |way, _, bytes| {
         let passes = way == 1 || turned_away.swap(true, Ordering::Relaxed);
@@ -370,7 +371,7 @@ async fn a_node_that_is_turned_away_at_a_crowded_door_does_not_take_its_new_secr
     });
     let middle = Middle::start(node.listener.address(), change).await;
     let call = async || {
-        // Who hears of a node tries it at once.
+        // Setting the address resets the backoff.
         friend.pool.set_address(node.id, middle.address);
         friend.pool.call(node.id, Class::Control, ask(b"x"), PATIENCE).await.map(drop)
     };
@@ -379,12 +380,12 @@ async fn a_node_that_is_turned_away_at_a_crowded_door_does_not_take_its_new_secr
     assert!(timeout(Duration::from_millis(50), friend.keys.outdated()).await.is_err());
     call().await.unwrap();
 
-    // Where nobody ever accepts the other one it is unknown indeed: somebody else's change was faster.
+    // If the new key is never accepted, it really is unknown: a concurrent rotation won.
     friend.keys.replace(keys(&[9, 1], &[]));
     let mut calls = 0;
     while timeout(Duration::from_millis(1), friend.keys.outdated()).await.is_err() {
         assert!(call().await.is_err() && calls < 100, "{calls}");
         calls += 1;
     }
-    assert!(calls > 1, "once is no proof");
+    assert!(calls > 1, "one attempt is not conclusive");
 }

@@ -46,7 +46,6 @@ pub enum Activity {
 
 /// The holder of a slot. Both methods are called with the table locked.
 pub trait Occupant {
-    /// What it is doing.
     fn activity(&self) -> Activity;
     /// Ends it. Its slot has already been given away.
     fn evict(&self);

@@ -1,8 +1,8 @@
-//! Memory for long reads and bodies, used again and again.
+//! A pool of large buffers for reads, request bodies and parity.
 //!
-//! A fresh MiB costs as much as reading it from the page cache: it has to be cleared, or its pages have to be found. Short
-//! ones take what the allocator gives them. So do long ones where nothing is kept, and nobody clears them: cleared memory is
-//! fresh memory to an allocator, whatever it has at hand.
+//! Allocating a MiB costs as much as reading it from the page cache, because the memory must be zeroed or faulted in.
+//! Sizes outside the pooled range come from the allocator and are not zeroed in advance: a request for zeroed memory
+//! defeats the allocator's own reuse.
 
 use core::fmt;
 use std::collections::VecDeque;
@@ -10,63 +10,58 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-/// Shorter buffers are not worth the trouble.
 const LENGTH_MIN: usize = 64 * 1024;
 
-/// Longer ones are seldom, and would fill the memory that is kept.
+/// Larger buffers are rare and would fill the pool.
 const LENGTH_MAX: usize = 16 * 1024 * 1024;
 
-/// How much one process keeps at rest: what some long requests take at once.
+/// Size of the process-wide pool when idle.
 const SHARED_BYTES: usize = 32 * 1024 * 1024;
 
-/// While buffers are out, so many times as much is kept besides, up to so many times what is kept at rest. Uploads that are hashed in
-/// step end together, and their clients are back a moment later.
+/// The pool may also retain this multiple of the bytes in use (capped at the idle size). Uploads that share a
+/// multi-buffer hash finish together, and their clients return soon afterwards.
 const BUSY_TIMES: usize = 4;
 
 static SHARED: LazyLock<Arc<Buffers>> = LazyLock::new(|| Buffers::keeping(SHARED_BYTES));
 
-/// Buffers that are kept for whoever needs one next.
 pub struct Buffers {
     kept: Mutex<Kept>,
 }
 
 struct Kept {
-    /// Whose capacities are those that [`whole`] makes. The last to come back is at the end.
+    /// Capacities are [`size_class`] values. The most recently returned buffer is last.
     buffers: VecDeque<Vec<u8>>,
     bytes: usize,
     bytes_at_rest: usize,
-    /// Of the buffers that are to come back.
     bytes_out: usize,
 }
 
-/// Memory for one read or one body. Goes back when the last reference to its bytes is gone.
+/// A buffer that returns to its pool when the last reference to its bytes is dropped.
 pub struct Buffer {
-    /// With something in it as far as it was ever filled, by whomever.
+    /// Initialized up to the largest length that any user has filled.
     memory: Vec<u8>,
-    /// How much of it is filled.
+    /// Number of bytes filled by the current user.
     length: usize,
     length_max: usize,
     home: Option<Arc<Buffers>>,
 }
 
-/// The capacity of the buffer that serves a length: with a quarter more at most, so that few lengths serve all.
+/// Rounds a length up by at most a quarter, so that few capacities serve all requests.
 fn whole(length: usize) -> usize {
     length.next_multiple_of((length.next_power_of_two() / 8).max(1))
 }
 
 impl Buffers {
-    /// Those of this process. Reads, bodies and parity share them, so that what is kept follows what is done.
     pub fn shared() -> &'static Arc<Self> {
         &SHARED
     }
 
-    /// Keeps so many bytes while nobody needs them. Where a buffer that comes back finds no room, those are given up that nobody has
-    /// needed for longest.
+    /// Creates a pool that retains this many bytes when idle. It evicts the least recently used buffers.
     pub fn keeping(bytes_at_rest: usize) -> Arc<Self> {
         Arc::new(Self { kept: Mutex::new(Kept { buffers: VecDeque::new(), bytes: 0, bytes_at_rest, bytes_out: 0 }) })
     }
 
-    /// Room for so many bytes.
+    /// Returns an empty buffer for up to `length_max` bytes.
     pub fn take(self: &Arc<Self>, length_max: usize) -> Buffer {
         if !(LENGTH_MIN..=LENGTH_MAX).contains(&length_max) {
             return Buffer { memory: Vec::with_capacity(length_max), length: 0, length_max, home: None };
@@ -90,7 +85,7 @@ impl Kept {
         self.buffers.remove(at)
     }
 
-    /// Gives back what there is no room for any more.
+    /// Adds a buffer to the pool and returns the evicted ones.
     fn put(&mut self, buffer: Vec<u8>) -> Vec<Vec<u8>> {
         self.bytes_out -= buffer.capacity();
         self.bytes += buffer.capacity();
@@ -108,16 +103,15 @@ impl Kept {
 }
 
 impl Buffer {
-    /// The next bytes.
     pub fn push(&mut self, bytes: &[u8]) {
-        assert!(bytes.len() <= self.length_max - self.length, "there is room for what was said");
+        assert!(bytes.len() <= self.length_max - self.length, "the buffer is large enough");
         let (over, behind) = bytes.split_at(bytes.len().min(self.memory.len() - self.length));
         self.memory[self.length..self.length + over.len()].copy_from_slice(over);
         self.memory.extend_from_slice(behind);
         self.length += bytes.len();
     }
 
-    /// All of the room, of which nobody knows what is in it: whoever asks for it fills it.
+    /// Returns the whole buffer, with unspecified contents. The caller must overwrite all of it.
     pub fn room(&mut self) -> &mut [u8] {
         self.length = self.length_max;
         if self.memory.len() < self.length {
@@ -126,7 +120,6 @@ impl Buffer {
         &mut self.memory[..self.length]
     }
 
-    /// What was filled.
     pub fn into_bytes(mut self) -> Bytes {
         match self.home {
             Some(_) => Bytes::from_owner(self),
@@ -144,7 +137,7 @@ impl AsRef<[u8]> for Buffer {
 impl Drop for Buffer {
     fn drop(&mut self) {
         if let Some(home) = self.home.take() {
-            // What finds no room is freed behind the lock.
+            // Free evicted buffers after the lock is released.
             let _freed = home.kept().put(std::mem::take(&mut self.memory));
         }
     }
@@ -152,7 +145,7 @@ impl Drop for Buffer {
 
 impl fmt::Debug for Buffers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Buffers({} bytes kept)", self.kept().bytes)
+        write!(f, "Buffers({} bytes pooled)", self.kept().bytes)
     }
 }
 
@@ -169,7 +162,7 @@ mod tests {
     const KEPT: usize = 4 * 1024 * 1024;
 
     #[test]
-    fn long_buffers_come_back_and_what_is_kept_is_bounded() {
+    fn large_buffers_are_reused_and_pool_is_bounded() {
         let buffers = Buffers::keeping(KEPT);
         for length in [0, 1, LENGTH_MIN - 1, LENGTH_MAX + 1] {
             let mut buffer = buffers.take(length);
@@ -182,7 +175,7 @@ mod tests {
         let (memory, first) = (first.as_ref().as_ptr(), first.into_bytes());
         let part = first.slice(5..10);
         drop(first);
-        assert_ne!(buffers.take(100_000).as_ref().as_ptr(), memory, "somebody still reads in it");
+        assert_ne!(buffers.take(100_000).as_ref().as_ptr(), memory, "the buffer is still referenced");
         assert_eq!(part, [1; 5][..]);
         drop(part);
         assert_eq!(buffers.take(110_000).as_ref().as_ptr(), memory, "the same memory serves another length");
@@ -191,11 +184,11 @@ mod tests {
         let kept = buffers.kept();
         assert!(kept.bytes <= KEPT && kept.bytes > KEPT / 2);
         assert_eq!(kept.bytes, kept.buffers.iter().map(Vec::capacity).sum::<usize>());
-        assert!(kept.buffers.iter().all(|buffer| buffer.capacity() > KEPT / 4), "what was used last stays");
+        assert!(kept.buffers.iter().all(|buffer| buffer.capacity() > KEPT / 4), "the most recently used buffers are retained");
     }
 
     #[test]
-    fn more_is_kept_while_some_are_out_and_goes_with_the_last() {
+    fn pool_grows_while_buffers_are_in_use() {
         let buffers = Buffers::keeping(KEPT);
         let mut out: Vec<Buffer> = (0..20).map(|_| buffers.take(KEPT)).collect();
         out.truncate(2);
@@ -205,21 +198,21 @@ mod tests {
     }
 
     #[test]
-    fn a_buffer_is_filled_piece_by_piece_whatever_was_in_it() {
+    fn reused_buffer_exposes_only_pushed_bytes() {
         let buffers = Buffers::keeping(KEPT);
         let bytes: Vec<u8> = (0..200_000u32).map(|at| (at / 7) as u8).collect();
         for (length, piece) in [(100_000, 30_000), (110_000, 777), (1000, 999), (105_000, 105_000), (200_000, 64_000)] {
             let mut buffer = buffers.take(length);
             let (now, later) = bytes[..length].split_at(length / 2);
             now.chunks(piece).for_each(|piece| buffer.push(piece));
-            assert_eq!(buffer.as_ref(), now, "what is not filled is not shown");
+            assert_eq!(buffer.as_ref(), now, "stale bytes are not exposed");
             later.chunks(piece).for_each(|piece| buffer.push(piece));
             assert_eq!(buffer.into_bytes(), bytes[..length]);
         }
     }
 
     #[test]
-    fn a_buffer_is_little_longer_than_what_it_serves() {
+    fn size_class_wastes_at_most_a_quarter() {
         for length in (LENGTH_MIN..4 * 1024 * 1024).step_by(977).chain([LENGTH_MIN, 1 << 20, LENGTH_MAX]) {
             let whole = whole(length);
             assert!(whole >= length && whole <= length + length / 4, "{length} in {whole}");

@@ -9,10 +9,8 @@ const FULL_BELOW_BYTES: u64 = 16 * MIB;
 /// A drive is nearly full from this percentage on.
 const NEARLY_FULL_PERCENT: u8 = 90;
 
-/// How full a drive is.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fullness {
-    /// It has space.
     #[default]
     Normal,
     /// It takes writes, and more capacity should be planned.
@@ -22,7 +20,7 @@ pub enum Fullness {
 }
 
 impl DriveHealth {
-    /// The share of the filesystem that is not free for data, in percent. `None` if the drive does not answer.
+    /// The share of the filesystem that is not free for data, in percent. `None` if the drive does not respond.
     pub fn used_percent(&self) -> Option<u8> {
         let used = u128::from(self.total_bytes.saturating_sub(self.available_bytes));
         u8::try_from((100 * used).checked_div(u128::from(self.total_bytes))?).ok()

@@ -1,8 +1,7 @@
-//! A chunk: one of a stripe's k+m pieces, with everything that is needed to know whether it is the right one.
+//! Chunk names, headers and block checksums. A chunk is one of the k+m pieces of a stripe.
 //!
-//! The head of a chunk binds its bytes to its name, geometry and block number (invariant 5): a checksum that fits can
-//! only have been made for these bytes at this place. So misdirected, stale and swapped data is found, not only flipped
-//! bits. The layout is in `docs/formats/chunk.md`.
+//! Each checksum binds a block to its chunk name, geometry and block number (invariant 5). Verification therefore
+//! detects misdirected, stale and swapped data as well as bit flips. The layout is in `docs/formats/chunk.md`.
 
 mod proven;
 mod sealing;
@@ -23,23 +22,20 @@ use proven::Proven;
 pub use proven::has_hash;
 pub use sealing::Sealing;
 
-/// The name of a chunk: which stripe, which position, which attempt.
+/// Identifies a chunk by stripe, position and write attempt.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChunkName {
-    /// The stripe it is a piece of.
     pub stripe: StripeId,
-    /// 0 to k-1 hold data, k to k+m-1 parity.
+    /// Positions 0 to k-1 hold data; k to k+m-1 hold parity.
     pub position: u8,
-    /// The attempt to place this position. The first one is the stripe's own name; a position that is placed anew takes
-    /// a new one.
+    /// The first attempt uses the stripe's id. Each later placement of the position uses a new id.
     pub write: WriteId,
 }
 
 impl ChunkName {
-    /// How many bytes the binary form has.
     pub const BYTES: usize = 2 * WriteId::BYTES + 1;
 
-    /// Stripe, position, write, in byte order.
+    /// Encodes stripe, position and write id so that byte order equals value order.
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
         bytes[..16].copy_from_slice(&self.stripe.0.to_bytes());
@@ -60,7 +56,6 @@ impl ChunkName {
         })
     }
 
-    /// Whose attempt this chunk is.
     pub fn session(&self) -> SessionId {
         self.write.session
     }
@@ -78,18 +73,17 @@ impl fmt::Debug for ChunkName {
     }
 }
 
-/// How many bytes of a block's blake3 are kept. 128 bits: far beyond what chance can hit.
+/// Block checksums are BLAKE3 truncated to 128 bits.
 pub const BLOCK_HASH_BYTES: usize = 16;
 
-/// The longest chunk: an extent of the largest size on a 1+m stripe, with room for its table of contents.
+/// Fits the largest extent and its table of contents in a 1+m stripe.
 pub const CHUNK_BYTES_MAX: u32 = 24 * 1024 * 1024;
 
-/// The version of the head's layout that is written.
 pub const CHUNK_HEAD_VERSION: u8 = 1;
 
 const FIXED_BYTES: usize = 64;
 
-/// Which code made the parity. Stored, because parity of two codes never mixes.
+/// The erasure code that produced the parity. Parity of different codes cannot be combined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Code {
@@ -97,21 +91,20 @@ pub enum Code {
     ReedSolomonSimd3 = 1,
 }
 
-/// Bytes that are not a chunk head, or are not this chunk's.
+/// A chunk header that cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidHead {
-    /// Cut off, overlong or nonsensical. The chunk is damaged: rebuild it.
-    #[error("malformed chunk head: {0}")]
+    /// Truncated or inconsistent. The chunk must be rebuilt.
+    #[error("malformed chunk header: {0}")]
     Malformed(&'static str),
-    /// Written by a later release. Nothing is wrong with the chunk: start that release.
-    #[error("chunk head of version {found}, this release knows up to {CHUNK_HEAD_VERSION}")]
+    /// Written by a newer release. The chunk is not damaged.
+    #[error("chunk header has version {found}, but this release supports up to {CHUNK_HEAD_VERSION}; run a newer release")]
     Newer {
-        /// The version that stands there.
         found: u8,
     },
 }
 
-/// What stands before a chunk's bytes.
+/// The metadata and block checksums stored in front of a chunk's data.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ChunkHead {
     name: ChunkName,
@@ -124,51 +117,46 @@ pub struct ChunkHead {
 }
 
 impl ChunkHead {
-    /// Hashes a chunk's bytes block by block. `body` may come in parts; parts need not end where blocks do.
+    /// Computes the header for `body`, whose parts need not be block-aligned.
     pub fn seal(name: ChunkName, geometry: Geometry, block_bytes: u32, written: WallTime, body: &[Bytes]) -> Self {
         let length: usize = body.iter().map(Bytes::len).sum();
-        let chunk_bytes = u32::try_from(length).expect("no chunk is that long");
+        let chunk_bytes = u32::try_from(length).expect("chunk length fits in u32");
         let mut sealing = Sealing::new(name, StripeShape { geometry, chunk_bytes, block_bytes });
         body.iter().for_each(|part| sealing.take(part));
         sealing.finish(written)
     }
 
-    /// Which chunk this says it is.
     pub fn name(&self) -> &ChunkName {
         &self.name
     }
 
-    /// The geometry of its stripe.
     pub fn geometry(&self) -> Geometry {
         self.geometry
     }
 
-    /// The code that made its stripe's parity.
     pub fn code(&self) -> Code {
         self.code
     }
 
-    /// The unit of checksum.
+    /// The number of bytes covered by one checksum.
     pub fn block_bytes(&self) -> u32 {
         self.block_bytes
     }
 
-    /// How many bytes the chunk has.
     pub fn length(&self) -> u32 {
         self.length
     }
 
-    /// When it was written, by the writer's calendar. For people; nothing is decided by it.
+    /// The writer's wall clock time. Informational only.
     pub fn written(&self) -> WallTime {
         self.written
     }
 
-    /// The blocks' hashes, one after the other.
     pub fn hashes(&self) -> &[u8] {
         &self.hashes
     }
 
-    /// The blocks that hold a range, as a range of bytes of the chunk. Empty ranges touch nothing.
+    /// Expands a byte range to block boundaries. An empty range stays empty.
     pub fn aligned(&self, range: Range<u32>) -> Range<u32> {
         if range.is_empty() {
             return range.start..range.start;
@@ -178,14 +166,13 @@ impl ChunkHead {
         start..end
     }
 
-    /// Whether `bytes`, which begin at `offset` (where a block begins) and end where a block ends, are this chunk's.
-    /// The number of the first block that is not, otherwise.
+    /// Verifies the block-aligned `bytes` at `offset`. The error names the first corrupt block.
     pub fn verify(&self, offset: u32, bytes: &[u8]) -> Result<(), BadBlock> {
         let key = BlockKey::new(&bound(&self.name, self.geometry, self.block_bytes, self.length));
         self.judge_each(offset, bytes, |number, block, checksum| key.hash(number, block) == *checksum)
     }
 
-    /// The same for bytes that are read for somebody, maybe again and again: what was [proven](Proven) is recognised.
+    /// Like [`Self::verify`], using the verified-block cache. For client reads, which often repeat.
     fn verify_often(&self, offset: u32, bytes: &[u8]) -> Result<(), BadBlock> {
         let bound = bound(&self.name, self.geometry, self.block_bytes, self.length);
         let (place, mut key) = (XxHash3_64::oneshot(&bound), None);
@@ -202,10 +189,10 @@ impl ChunkHead {
         mut is_sound: impl FnMut(u32, &[u8], &[u8]) -> bool,
     ) -> Result<(), BadBlock> {
         let end = offset as usize + bytes.len();
-        assert!(offset.is_multiple_of(self.block_bytes), "verification begins where a block begins");
+        assert!(offset.is_multiple_of(self.block_bytes), "verification starts at a block boundary");
         assert!(
             end == self.length as usize || end.is_multiple_of(self.block_bytes as usize),
-            "verification ends where a block ends"
+            "verification ends at a block boundary"
         );
         assert!(end <= self.length as usize, "verification stays inside the chunk");
         let first = offset / self.block_bytes;
@@ -219,7 +206,7 @@ impl ChunkHead {
         Ok(())
     }
 
-    /// The binary form: see `docs/formats/chunk.md`.
+    /// See `docs/formats/chunk.md` for the layout.
     pub fn encode(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(FIXED_BYTES + self.hashes.len());
         bytes.push(CHUNK_HEAD_VERSION);
@@ -235,7 +222,7 @@ impl ChunkHead {
         Bytes::from(bytes)
     }
 
-    /// The inverse of [`Self::encode`]. The bytes' own checksum is the journal's; this checks sense and bounds.
+    /// Decodes a header and validates its fields. The journal checksums the encoded bytes.
     pub fn decode(bytes: &Bytes) -> Result<Self, InvalidHead> {
         let version = *bytes.first().ok_or(InvalidHead::Malformed("empty"))?;
         if version > CHUNK_HEAD_VERSION {
@@ -249,13 +236,13 @@ impl ChunkHead {
             1 => Code::ReedSolomonSimd3,
             _ => return Err(InvalidHead::Malformed("unknown code")),
         };
-        let geometry = Geometry::new(bytes[2], bytes[3]).map_err(|_| InvalidHead::Malformed("no geometry"))?;
+        let geometry = Geometry::new(bytes[2], bytes[3]).map_err(|_| InvalidHead::Malformed("invalid geometry"))?;
         let (block_bytes, length) = (u32_at(4), u32_at(8));
         if !block_bytes.is_power_of_two() || block_bytes < 512 || length > CHUNK_BYTES_MAX {
             return Err(InvalidHead::Malformed("block size or length out of bounds"));
         }
         let written = WallTime(u64::from(u32_at(12)) << 32 | u64::from(u32_at(16)));
-        let name = ChunkName::from_slice(&bytes[20..20 + ChunkName::BYTES]).ok_or(InvalidHead::Malformed("no name"))?;
+        let name = ChunkName::from_slice(&bytes[20..20 + ChunkName::BYTES]).ok_or(InvalidHead::Malformed("invalid chunk name"))?;
         if name.position as usize >= geometry.positions() {
             return Err(InvalidHead::Malformed("position outside the geometry"));
         }
@@ -264,7 +251,7 @@ impl ChunkHead {
         }
         let hashes = bytes.slice(FIXED_BYTES..);
         if hashes.len() != length.div_ceil(block_bytes) as usize * BLOCK_HASH_BYTES {
-            return Err(InvalidHead::Malformed("number of hashes"));
+            return Err(InvalidHead::Malformed("wrong number of checksums"));
         }
         Ok(Self { name, geometry, code, block_bytes, length, written, hashes })
     }
@@ -276,26 +263,22 @@ impl fmt::Debug for ChunkHead {
     }
 }
 
-/// A block whose bytes are not what was written there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("block {block} of {chunk} does not match its checksum")]
 pub struct BadBlock {
-    /// The chunk it stands in.
     pub chunk: ChunkName,
-    /// Which block.
     pub block: u32,
 }
 
-/// A chunk on its way to a drive: its head and its bytes. Cheap to clone.
+/// A chunk to be written to a drive. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct ChunkRecord {
-    /// What stands before the bytes.
     pub head: Arc<ChunkHead>,
-    /// The bytes, in one or more parts.
+    /// The data, in one or more parts.
     pub body: Vec<Bytes>,
 }
 
-/// Bytes as a store gave them, not yet believed. [`Self::verified`] is the only way to believe them.
+/// Unverified data returned by a store. Use [`Self::verify`] to obtain the bytes.
 #[derive(Debug, Clone)]
 pub struct ChunkSlice {
     head: Arc<ChunkHead>,
@@ -305,25 +288,23 @@ pub struct ChunkSlice {
 }
 
 impl ChunkSlice {
-    /// What a store read: `blocks` are those that hold `range`, from [`ChunkHead::aligned`].
+    /// `blocks` must cover `range` as computed by [`ChunkHeader::aligned`].
     pub fn new(head: Arc<ChunkHead>, range: Range<u32>, blocks: Bytes) -> Self {
         let aligned = head.aligned(range.clone());
         assert_eq!(blocks.len(), aligned.len(), "a store returns whole blocks");
         Self { head, range, offset: aligned.start, blocks }
     }
 
-    /// What the store says stands before the bytes.
     pub fn head(&self) -> &Arc<ChunkHead> {
         &self.head
     }
 
-    /// The blocks as they are, for passing them on to somebody who verifies them.
+    /// Returns the unverified blocks, for forwarding to a peer that verifies them.
     pub fn into_blocks(self) -> Bytes {
         self.blocks
     }
 
-    /// The bytes of the range, once every block of it was checked against the head, and the head against what was asked
-    /// for.
+    /// Checks that the header names the expected chunk, verifies every block, and returns the requested range.
     pub fn verified(self, asked: &ChunkName) -> Result<Bytes, BadBlock> {
         if self.head.name() != asked {
             return Err(BadBlock { chunk: *asked, block: 0 });
@@ -339,7 +320,7 @@ impl ChunkSlice {
 
 const BOUND_BYTES: usize = ChunkName::BYTES + 10;
 
-/// Everything that the bytes of a chunk are bound to, beside the number of their block.
+/// The values that every block checksum of a chunk is bound to, in addition to the block number.
 fn bound(name: &ChunkName, geometry: Geometry, block_bytes: u32, length: u32) -> [u8; BOUND_BYTES] {
     let mut bound = [0u8; BOUND_BYTES];
     bound[..ChunkName::BYTES].copy_from_slice(&name.to_bytes());
@@ -350,7 +331,6 @@ fn bound(name: &ChunkName, geometry: Geometry, block_bytes: u32, length: u32) ->
     bound
 }
 
-/// The key under which a chunk's blocks are hashed.
 #[derive(Debug)]
 struct BlockKey([u8; 32]);
 
@@ -359,7 +339,7 @@ impl BlockKey {
         Self(blake3::derive_key("cairn 2026 chunk block checksum v1", bound))
     }
 
-    /// The block number goes into the key and not before the bytes, so that the bytes stay aligned for the vector code.
+    /// The block number is mixed into the key, not prepended to the data, so that the data stays aligned for SIMD.
     fn numbered(&self, number: u32) -> [u8; 32] {
         let mut key = self.0;
         for (byte, number) in key.iter_mut().zip(number.to_be_bytes()) {

@@ -1,6 +1,6 @@
-//! The one way to a drive's chunks, whether the drive is in this process or across a network.
+//! The interface to a drive's chunks, local or remote.
 //!
-//! It lives here so that coding, gateway and repair need not know which.
+//! It is defined here so that erasure coding, the gateway and repair do not depend on an implementation.
 
 use core::fmt::Debug;
 use core::ops::Range;
@@ -13,39 +13,34 @@ use crate::chunk::{BadBlock, ChunkHead, ChunkName, ChunkRecord, ChunkSlice};
 use crate::ids::DriveId;
 use crate::latency::Latencies;
 
-/// Why a drive did not do what was asked.
+/// A failed drive operation. Each variant says how the caller should react.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ChunkError {
-    /// There is no such chunk. Look its place up again; if it is still named there, it is lost: decode around, rebuild.
+    /// Look up the placement again. If it is unchanged, the chunk is lost: use a degraded read and rebuild it.
     #[error("{0} is not on drive {1}")]
     NotFound(ChunkName, DriveId),
-    /// The chunk is there and wrong. Decode around it, rebuild it.
+    /// The chunk is corrupt. Use a degraded read and rebuild it.
     #[error("{chunk} on drive {drive} is damaged: {what}")]
     Damaged {
-        /// Which chunk.
         chunk: ChunkName,
-        /// Where.
         drive: DriveId,
-        /// What was found.
         what: String,
     },
-    /// No room. Place the chunk elsewhere.
+    /// Place the chunk on another drive.
     #[error("drive {0} is full")]
     Full(DriveId),
-    /// The drive takes no writes any more (it failed one, or an operator said so). Place the chunk elsewhere.
+    /// The drive failed a write or was set read-only by an operator. Place the chunk on another drive.
     #[error("drive {0} is read-only: {1}")]
     ReadOnly(DriveId, Arc<str>),
-    /// The drive cannot be asked: gone, failed or across a broken network. Decode around it; the write may have
-    /// happened.
+    /// The drive is missing, failed or unreachable. Use a degraded read; a write may have taken effect.
     #[error("drive {0} is unavailable: {1}")]
     Unavailable(DriveId, Arc<str>),
-    /// More is queued there than it takes. Wait, or place the chunk elsewhere.
+    /// The drive's queue is full. Wait, or place the chunk on another drive.
     #[error("drive {0} is busy")]
     Busy(DriveId),
 }
 
 impl ChunkError {
-    /// The error for bytes that failed their checksum.
     pub fn damaged(drive: DriveId, bad: BadBlock) -> Self {
         Self::Damaged { chunk: bad.chunk, drive, what: format!("block {}", bad.block) }
     }
@@ -54,30 +49,27 @@ impl ChunkError {
 /// One chunk in a listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChunkStat {
-    /// Its name.
     pub name: ChunkName,
-    /// What it takes on the drive: head, bytes and alignment.
+    /// Space used on the drive, including header and padding.
     pub stored_bytes: u64,
 }
 
-/// A part of a listing in a few bytes: two that hold the same chunks agree, so that a census need list only what differs.
+/// A digest of a range of chunk names, which lets the reconciliation scan list only the ranges that differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RangeDigest {
-    /// How many chunks there are.
     pub chunks: u64,
-    /// Over their names, in order.
+    /// Hash of the names, in order.
     pub hash: [u8; 16],
 }
 
-/// As many bytes of names are hashed at once, which is several times as fast as name by name.
+/// Names are hashed in batches of this size, which is several times faster than one by one.
 const HASHED_BYTES: usize = 64 * 1024;
 
-/// Makes a [`RangeDigest`], from a drive's listing or from what rows say should be on it.
+/// Computes a [`RangeDigest`] from a drive's listing or from the placements in the metadata.
 #[derive(Debug)]
 pub struct RangeDigester {
     chunks: u64,
     hasher: blake3::Hasher,
-    /// Names that are not hashed yet.
     names: Vec<u8>,
 }
 
@@ -89,7 +81,7 @@ impl Default for RangeDigester {
 }
 
 impl RangeDigester {
-    /// The next chunk. They come in the order of their names.
+    /// Adds a chunk. Names must be added in ascending order.
     pub fn add(&mut self, name: &ChunkName) {
         self.chunks += 1;
         self.names.extend_from_slice(&name.to_bytes());
@@ -99,7 +91,6 @@ impl RangeDigester {
         }
     }
 
-    /// The digest of all that were added.
     pub fn finish(mut self) -> RangeDigest {
         self.hasher.update(&self.names);
         let mut hash = [0; 16];
@@ -108,7 +99,7 @@ impl RangeDigester {
     }
 }
 
-/// How many names a digest looks at between two that it gives others a turn.
+/// The number of names listed at a time, so that other operations can run in between.
 const DIGEST_PAGE: usize = 1024;
 
 async fn digest_of_listing<S: ChunkStore + ?Sized>(
@@ -128,59 +119,55 @@ async fn digest_of_listing<S: ChunkStore + ?Sized>(
     }
 }
 
-/// How a drive is doing, as it says itself.
+/// The status that a drive reports about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DriveHealth {
-    /// Whether it takes writes, and if not, why.
+    /// `Err` holds the reason why the drive rejects writes.
     pub writable: Result<(), Arc<str>>,
-    /// Chunks that are there.
     pub chunks: u64,
-    /// What these chunks take.
+    /// Space used by live chunks.
     pub live_bytes: u64,
-    /// What the drive has allocated for chunks, living or not.
+    /// Space allocated for chunks, live or deleted.
     pub allocated_bytes: u64,
-    /// What is free for chunks: without the metadata reserve and the headroom that chunks leave for metadata.
+    /// Space available for chunks, excluding the metadata reserve and headroom.
     pub available_bytes: u64,
-    /// What its filesystem has in all.
     pub total_bytes: u64,
-    /// Reads and writes that failed since the start.
+    /// Failed reads and writes since startup.
     pub errors: u64,
 }
 
-/// The most chunks that are offered to [`ChunkStore::delete_around`].
+/// The maximum number of candidates passed to [`ChunkStore::delete_with_neighbors`].
 pub const DOOMED_MAX: usize = 128;
 
-/// A drive's chunks.
+/// The chunks on one drive.
 ///
-/// Every implementation passes one conformance suite. All answers are bounded: a chunk is at most
-/// [`CHUNK_BYTES_MAX`](crate::chunk::CHUNK_BYTES_MAX) long, a page of a listing at most the limit asked for.
+/// All implementations pass the same conformance suite. Responses are bounded by
+/// [`CHUNK_BYTES_MAX`](crate::chunk::CHUNK_BYTES_MAX) or by the listing limit.
 pub trait ChunkStore: Send + Sync + Debug {
-    /// Which drive.
     fn drive(&self) -> DriveId;
 
-    /// Stores a chunk. `Ok` means durable (invariant 4). Storing the same chunk again is no error and changes nothing.
+    /// Stores a chunk. `Ok` means that it is durable (invariant 4). Idempotent.
     fn put(&self, chunk: ChunkRecord) -> BoxFuture<'_, Result<(), ChunkError>>;
 
-    /// Reads the blocks that hold a range. A range behind the chunk's end is `Damaged`: whoever asks knows the length.
-    /// What the kernel remembers is answered without a thread hop.
+    /// Reads the blocks that cover a range. A range past the end is `Damaged`, because callers know the length. Page
+    /// cache hits are served without a thread switch.
     fn get(&self, name: ChunkName, range: Range<u32>) -> BoxFuture<'_, Result<ChunkSlice, ChunkError>>;
 
-    /// The same for bytes that nobody reads again soon: what others read often is not to be forgotten for them.
+    /// Like [`Self::get`], for data that will not be read again soon and should not displace hot data from the cache.
     fn get_once(&self, name: ChunkName, range: Range<u32>) -> BoxFuture<'_, Result<ChunkSlice, ChunkError>> {
         self.get(name, range)
     }
 
-    /// Reads the head alone.
     fn head(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHead>, ChunkError>>;
 
-    /// Reads the whole chunk as the device has it and checks every block: what a repair believes.
+    /// Reads the whole chunk from the device, bypassing caches, and verifies every block. Repair relies on this.
     fn read_back(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHead>, ChunkError>>;
 
-    /// Deletes one chunk by its full name. `Ok(false)` when it was not there.
+    /// Returns `Ok(false)` if the chunk did not exist.
     fn delete(&self, name: ChunkName) -> BoxFuture<'_, Result<bool, ChunkError>>;
 
-    /// Deletes one chunk, and those of at most [`DOOMED_MAX`] others that lie beside it and so cost nothing more. Says which of
-    /// the others went. After an error any of them may be gone.
+    /// Deletes a chunk, and those of up to [`DELETE_CANDIDATES_MAX`] candidates that are adjacent to it and cost no
+    /// extra I/O. Returns the deleted candidates. After an error, any of them may have been deleted.
     fn delete_around(
         &self,
         name: ChunkName,
@@ -189,11 +176,10 @@ pub trait ChunkStore: Send + Sync + Debug {
         Box::pin(async move { self.delete(name).await.map(|_| Vec::new()) })
     }
 
-    /// Chunks in order of their names, behind `after`; fewer than `limit` means that was all.
+    /// Lists chunks in name order, starting after `after`. Fewer than `limit` results mean the end of the listing.
     fn list(&self, after: Option<ChunkName>, limit: usize) -> BoxFuture<'_, Result<Vec<ChunkStat>, ChunkError>>;
 
-    /// What a listing behind `after` up to and including `until` (to the end without it) amounts to. Chunks that come or
-    /// go meanwhile may count or not.
+    /// Returns the digest of the names in `(after, until]`. Concurrent puts and deletes may or may not be reflected.
     fn digest(
         &self,
         after: Option<ChunkName>,
@@ -202,51 +188,46 @@ pub trait ChunkStore: Send + Sync + Debug {
         Box::pin(digest_of_listing(self, after, until))
     }
 
-    /// How the drive is doing.
     fn health(&self) -> DriveHealth;
 
-    /// Whether it takes writes, and if not, why: what [`Self::health`] says of it, for those who ask before each write. Asks
-    /// nobody but this process.
+    /// The `writable` field of [`Self::health`]. Uses only local state, so it can be called before every write.
     fn writable(&self) -> Result<(), Arc<str>> {
         self.health().writable
     }
 
-    /// How long it takes lately. Empty where nobody counts.
+    /// Recent latencies, or empty if the implementation does not measure them.
     fn latencies(&self) -> Latencies {
         Latencies::default()
     }
 }
 
-/// The drives that this process can reach, by id. Rooms hold the whole set, because placement changes under them.
+/// The drives that this process can reach, by id. Components share the whole set because placement changes at runtime.
 #[derive(Debug, Default)]
 pub struct Drives {
     stores: RwLock<BTreeMap<DriveId, Arc<dyn ChunkStore>>>,
 }
 
 impl Drives {
-    /// A set of drives.
     pub fn new(stores: impl IntoIterator<Item = Arc<dyn ChunkStore>>) -> Arc<Self> {
         let stores = stores.into_iter().map(|store| (store.drive(), store)).collect();
         Arc::new(Self { stores: RwLock::new(stores) })
     }
 
-    /// The store of a drive, or the error that says it cannot be reached from here.
+    /// Returns the drive's store, or `Unavailable` if it is not connected.
     pub fn get(&self, drive: DriveId) -> Result<Arc<dyn ChunkStore>, ChunkError> {
         let stores = self.stores.read().unwrap_or_else(PoisonError::into_inner);
         stores.get(&drive).cloned().ok_or_else(|| ChunkError::Unavailable(drive, Arc::from("not connected")))
     }
 
-    /// Adds or replaces a drive.
     pub fn insert(&self, store: Arc<dyn ChunkStore>) {
         self.stores.write().unwrap_or_else(PoisonError::into_inner).insert(store.drive(), store);
     }
 
-    /// Takes a drive out, as when it vanishes.
     pub fn remove(&self, drive: DriveId) -> Option<Arc<dyn ChunkStore>> {
         self.stores.write().unwrap_or_else(PoisonError::into_inner).remove(&drive)
     }
 
-    /// Takes this very store out. Another one that has taken its place stays.
+    /// Removes this store, unless another one has replaced it.
     pub fn remove_this(&self, store: &Arc<dyn ChunkStore>) {
         let mut stores = self.stores.write().unwrap_or_else(PoisonError::into_inner);
         if stores.get(&store.drive()).is_some_and(|known| Arc::ptr_eq(known, store)) {
@@ -254,12 +235,11 @@ impl Drives {
         }
     }
 
-    /// The ids, in order.
     pub fn ids(&self) -> Vec<DriveId> {
         self.stores.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
     }
 
-    /// Those that take writes from here now.
+    /// The drives that currently accept writes from this process.
     pub fn writable(&self) -> BTreeSet<DriveId> {
         let stores = self.stores.read().unwrap_or_else(PoisonError::into_inner);
         stores.iter().filter(|(_, store)| store.writable().is_ok()).map(|(drive, _)| *drive).collect()
@@ -272,7 +252,7 @@ mod tests {
     use crate::ids::{SessionId, StripeId, WriteId};
 
     #[test]
-    fn a_digest_is_the_hash_of_the_names_in_order() {
+    fn digest_hashes_names_in_order() {
         let (mut digester, mut all) = (RangeDigester::default(), Vec::new());
         for counter in 0..5000 {
             let write = WriteId { session: SessionId(7), counter };
@@ -280,7 +260,7 @@ mod tests {
             digester.add(&name);
             all.extend(name.to_bytes());
         }
-        assert!(all.len() > 2 * HASHED_BYTES, "more than is hashed at once");
+        assert!(all.len() > 2 * HASHED_BYTES, "more than one batch");
         let hash = blake3::derive_key("cairn 2026 chunk inventory digest v1", &all);
         assert_eq!(digester.finish(), RangeDigest { chunks: 5000, hash: hash[..16].try_into().unwrap() });
     }

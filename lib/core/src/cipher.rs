@@ -1,10 +1,11 @@
-//! What keeps the bytes of an object secret on drives: AES-256 in counter mode, with a key for each extent.
+//! Encryption at rest: AES-256 in counter mode, with one key per extent.
 //!
 //! ```text
-//! data key (of an object, or of an upload), name of the extent -> key of the extent -> counter 0 at its first byte
+//! data key (of an object or upload), extent id -> extent key -> counter 0 at the extent's first byte
 //! ```
-//! An extent never changes and its name is never used twice, so no two texts ever meet the same stream of bits. What is encrypted is as
-//! long as what is not, and any range of it is decrypted by itself. That it is what was written is not said here: blocks have checksums.
+//!
+//! Extents are immutable and their ids are never reused, so no keystream is used twice. Encryption preserves length,
+//! and any range can be decrypted independently. Integrity is provided by block checksums, not here.
 
 use core::fmt;
 
@@ -15,37 +16,36 @@ use zeroize::Zeroizing;
 
 use crate::{Entropy, ExtentId};
 
-/// How many bytes a data key has.
 pub const DATA_KEY_BYTES: usize = 32;
 
-/// What the extents of an object are encrypted with. It wipes itself, and Debug does not show it.
+/// The key of an object's extents. It is zeroized on drop and hidden from `Debug`.
 #[derive(Clone)]
 pub struct DataKey(Zeroizing<[u8; DATA_KEY_BYTES]>);
 
 impl DataKey {
-    /// Draws one.
+    /// Generates a random key.
     pub fn draw(entropy: &dyn Entropy) -> Self {
         let mut key = Zeroizing::new([0u8; DATA_KEY_BYTES]);
         entropy.fill(&mut key[..]);
         Self(key)
     }
 
-    /// One that was kept; none where it has another length.
+    /// Returns `None` if the length is wrong.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         Some(Self(Zeroizing::new(bytes.try_into().ok()?)))
     }
 
-    /// As it is kept, which must be sealed.
+    /// The raw key. It must be wrapped before it is stored.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0[..]
     }
 
-    /// Encrypts bytes of an extent, or decrypts them, which is the same. `offset` says where in the extent they begin.
+    /// Encrypts or decrypts bytes that start at `offset` in an extent.
     pub fn apply(&self, extent: ExtentId, offset: u64, from: &[u8], to: &mut [u8]) {
         let key = Zeroizing::new(*blake3::keyed_hash(&self.0, &extent.to_bytes()).as_bytes());
         let mut stream = Ctr128BE::<Aes256>::new(key.as_slice().into(), &[0u8; 16].into());
         stream.seek(offset);
-        stream.apply_keystream_b2b(from, to).expect("as many bytes go out as come in, and an extent is short");
+        stream.apply_keystream_b2b(from, to).expect("input and output have equal length, and an extent cannot exhaust the counter");
     }
 }
 
@@ -74,8 +74,8 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_on_drives_is_read_for_ever() {
-        // Made with other programs: keyed BLAKE3 of the name, then AES-256-CTR.
+    fn ciphertext_matches_known_vector() {
+        // Computed with independent tools: keyed BLAKE3 of the extent id, then AES-256-CTR.
         let expected = "1ba12d5dc786bc46b80174a9f1bd6b7b720e4e52da271f0e6590522d9366d33b427f7f387229412b09";
         let bytes: Vec<u8> = (0..32).collect();
         let key = DataKey::from_bytes(&bytes).unwrap();
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn any_range_is_decrypted_by_itself() {
+    fn any_range_decrypts_independently() {
         let key = DataKey::draw(&*SeededEntropy::new(1));
         let text: Vec<u8> = (0..100).collect();
         let written = applied(&key, extent(1, 0), 0, &text);
@@ -98,19 +98,19 @@ mod tests {
                 );
             }
         }
-        // Far behind the beginning, too, as in the longest extent.
+        // An offset near the end of the largest extent.
         let far = (16 << 20) - 50;
         assert_eq!(applied(&key, extent(1, 0), far, &applied(&key, extent(1, 0), far, &text)), text);
     }
 
     #[test]
-    fn no_two_extents_and_no_two_keys_share_a_stream() {
+    fn keystream_differs_per_extent_and_key() {
         let entropy = SeededEntropy::new(1);
         let (key, other) = (DataKey::draw(&*entropy), DataKey::draw(&*entropy));
         let streams = [(&key, extent(1, 0)), (&key, extent(1, 1)), (&key, extent(2, 0)), (&other, extent(1, 0))].map(
             |(key, name)| {
                 let stream = applied(key, name, 0, &[0; 64]);
-                assert_ne!(stream[..16], stream[16..32], "the counter counts");
+                assert_ne!(stream[..16], stream[16..32], "the counter advances");
                 stream
             },
         );

@@ -1,4 +1,4 @@
-//! The one door to time. Two kinds, never mixed: wall time is for people and protocols, elapsed time for waiting.
+//! The clock interface. Wall clock time is for display and protocols; monotonic time is for timeouts.
 
 use core::fmt;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-/// A moment as a person would name it: milliseconds since 1970, UTC. Never orders two changes; the log does.
+/// Wall clock time in milliseconds since the Unix epoch. Changes are ordered by the log, never by this.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode, Serialize, Deserialize)]
 #[cbor(transparent)]
 #[serde(transparent)]
@@ -18,12 +18,11 @@ impl WallTime {
     /// The end of the year 9999, the last moment that HTTP dates and RFC 3339 can express.
     pub const LATEST: Self = Self(253_402_300_799_999);
 
-    /// Milliseconds since 1970.
     pub const fn as_millis(self) -> u64 {
         self.0
     }
 
-    /// The same moment for the standard library, clamped to [`Self::LATEST`]: date formatters panic beyond that.
+    /// Converts to `SystemTime`, clamped to [`Self::LATEST`] because date formatters panic beyond it.
     pub fn to_system(self) -> SystemTime {
         UNIX_EPOCH + Duration::from_millis(self.min(Self::LATEST).0)
     }
@@ -35,33 +34,32 @@ impl fmt::Debug for WallTime {
     }
 }
 
-/// Time since some fixed moment of this process; only differences mean something.
+/// A reading of the monotonic clock. Only differences within one process are meaningful.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Elapsed(pub Duration);
 
 impl Elapsed {
-    /// How much later this is than another reading; zero when it is not later.
+    /// The time since `earlier`, saturating at zero.
     pub fn since(self, earlier: Self) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
 }
 
-/// Where time comes from. Waiting itself is tokio's, whose clock a simulation pauses.
+/// A source of time. Sleeping uses tokio's timer, which simulations pause.
 pub trait Clock: Send + Sync + fmt::Debug + 'static {
-    /// What a calendar says.
+    /// Reads the wall clock.
     fn wall(&self) -> WallTime;
-    /// What a stopwatch says.
+    /// Reads the monotonic clock.
     fn elapsed(&self) -> Elapsed;
 }
 
-/// The machine's own clocks.
+/// The operating system's clocks.
 #[derive(Debug)]
 pub struct SystemClock {
     start: Instant,
 }
 
 impl SystemClock {
-    /// A clock that starts now.
     pub fn start() -> Arc<Self> {
         Arc::new(Self { start: Instant::now() })
     }
@@ -69,7 +67,7 @@ impl SystemClock {
 
 impl Clock for SystemClock {
     fn wall(&self) -> WallTime {
-        #[expect(clippy::disallowed_methods, reason = "this is the door")]
+        #[expect(clippy::disallowed_methods, reason = "the only permitted access to the system clock")]
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         WallTime(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX))
     }
@@ -79,7 +77,7 @@ impl Clock for SystemClock {
     }
 }
 
-/// A clock that a test or a simulation moves by hand.
+/// A clock that tests and simulations advance explicitly.
 #[derive(Debug)]
 pub struct ManualClock {
     wall_ms: AtomicU64,
@@ -87,12 +85,12 @@ pub struct ManualClock {
 }
 
 impl ManualClock {
-    /// Stands at a moment until it is moved.
+    /// Creates a clock that is stopped at `wall`.
     pub fn at(wall: WallTime) -> Arc<Self> {
         Arc::new(Self { wall_ms: AtomicU64::new(wall.0), elapsed_ms: AtomicU64::new(0) })
     }
 
-    /// Moves both kinds of time forward.
+    /// Advances both the wall clock and the monotonic clock.
     pub fn advance(&self, by: Duration) {
         let ms = u64::try_from(by.as_millis()).unwrap_or(u64::MAX);
         self.wall_ms.fetch_add(ms, Ordering::SeqCst);

@@ -1,4 +1,4 @@
-//! The one door to randomness: the operating system's in production, a seed's in a simulation.
+//! The randomness interface: the operating system's generator in production, a seeded one in simulations.
 
 use core::fmt;
 use std::sync::Arc;
@@ -7,19 +7,17 @@ use std::sync::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// Where random bits come from.
+/// A source of random bits.
 pub trait Entropy: Send + Sync + fmt::Debug + 'static {
-    /// Fills a buffer. Bits for secrets and for ids that must never come twice.
+    /// Fills a buffer with bits suitable for secrets and unique ids.
     fn fill(&self, buffer: &mut [u8]);
 
-    /// 64 random bits.
     fn next_u64(&self) -> u64 {
         let mut bytes = [0; 8];
         self.fill(&mut bytes);
         u64::from_be_bytes(bytes)
     }
 
-    /// 128 random bits.
     fn next_u128(&self) -> u128 {
         let mut bytes = [0; 16];
         self.fill(&mut bytes);
@@ -32,7 +30,6 @@ pub trait Entropy: Send + Sync + fmt::Debug + 'static {
 pub struct SystemEntropy;
 
 impl SystemEntropy {
-    /// Shared, as everyone takes it.
     pub fn shared() -> Arc<dyn Entropy> {
         Arc::new(Self)
     }
@@ -41,17 +38,16 @@ impl SystemEntropy {
 impl Entropy for SystemEntropy {
     fn fill(&self, buffer: &mut [u8]) {
         getrandom::fill(buffer)
-            .expect("the operating system's generator is there from boot on; without it no id is safe");
+            .expect("the system random number generator is required for unique ids");
     }
 }
 
-/// A generator whose output a seed decides. Only for tests and simulations.
+/// A deterministic generator, only for tests and simulations.
 pub struct SeededEntropy {
     generator: Mutex<StdRng>,
 }
 
 impl SeededEntropy {
-    /// The same seed gives the same bits in the same order.
     pub fn new(seed: u64) -> Arc<Self> {
         Arc::new(Self { generator: Mutex::new(StdRng::seed_from_u64(seed)) })
     }

@@ -1,5 +1,5 @@
-//! A value that many follow. Who waits for a change is woken in the order in which the waits began, so that a simulation
-//! is the same from the same seed: tokio's `watch` spreads those who wait over eight lists by a draw of its own.
+//! A deterministic watch channel. Waiters are woken in FIFO order, so that a simulation is reproducible from its seed.
+//! Tokio's `watch` distributes waiters randomly over eight lists.
 
 use std::fmt;
 use std::ops::Deref;
@@ -8,16 +8,16 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use tokio::sync::Notify;
 
-/// A value, and what is needed to follow it.
+/// Creates a channel with an initial value.
 pub fn follow<T>(now: T) -> (Sender<T>, Receiver<T>) {
     let sender = Sender::new(now);
     let receiver = sender.subscribe();
     (sender, receiver)
 }
 
-/// Nobody changes the value any more.
+/// All senders were dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("nobody changes this any more")]
+#[error("watch channel closed")]
 pub struct Ended;
 
 struct Shared<T> {
@@ -28,7 +28,6 @@ struct Shared<T> {
 }
 
 struct Value<T> {
-    /// Grows by one with each change.
     version: u64,
     now: T,
 }
@@ -39,7 +38,7 @@ impl<T> Shared<T> {
     }
 }
 
-/// The value as it is. Nobody changes it while this lives, so it is not kept.
+/// A borrowed value. It blocks senders, so hold it only briefly.
 pub struct Ref<'a, T>(RwLockReadGuard<'a, Value<T>>);
 
 impl<T> Deref for Ref<'_, T> {
@@ -56,7 +55,6 @@ impl<T: fmt::Debug> fmt::Debug for Ref<'_, T> {
     }
 }
 
-/// Changes the value.
 pub struct Sender<T>(Arc<Shared<T>>);
 
 impl<T> fmt::Debug for Sender<T> {
@@ -96,23 +94,21 @@ impl<T> Sender<T> {
         }))
     }
 
-    /// Follows the value from now on.
+    /// Creates a receiver that has already seen the current value.
     pub fn subscribe(&self) -> Receiver<T> {
         self.0.receivers.fetch_add(1, Ordering::Relaxed);
         Receiver { seen: self.0.read().version, shared: self.0.clone() }
     }
 
-    /// The value as it is.
     pub fn borrow(&self) -> Ref<'_, T> {
         Ref(self.0.read())
     }
 
-    /// Whether somebody follows it.
     pub fn is_followed(&self) -> bool {
         self.0.receivers.load(Ordering::Acquire) > 0
     }
 
-    /// Puts another value in its place.
+    /// Replaces the value and notifies receivers.
     pub fn replace(&self, now: T) {
         self.change(|value| {
             *value = now;
@@ -120,7 +116,7 @@ impl<T> Sender<T> {
         });
     }
 
-    /// Changes the value in its place. Those who follow hear of it if `change` says so.
+    /// Modifies the value in place, and notifies receivers if the closure returns true.
     pub fn change(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
         let mut value = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
         let changed = change(&mut value.now);
@@ -135,7 +131,6 @@ impl<T> Sender<T> {
     }
 }
 
-/// Follows the value.
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
     seen: u64,
@@ -161,32 +156,30 @@ impl<T> Drop for Receiver<T> {
 }
 
 impl<T> Receiver<T> {
-    /// The value as it is.
     pub fn borrow(&self) -> Ref<'_, T> {
         Ref(self.shared.read())
     }
 
-    /// The value as it is, which [`Self::changed`] does not tell again.
+    /// Borrows the value and marks it as seen.
     pub fn borrow_and_update(&mut self) -> Ref<'_, T> {
         let value = self.shared.read();
         self.seen = value.version;
         Ref(value)
     }
 
-    /// Whether there is a value that was not seen here yet.
+    /// Whether the current value has not been seen by this receiver.
     pub fn has_changed(&self) -> bool {
         self.shared.read().version != self.seen
     }
 
-    /// What is there now is not told again.
     pub fn mark_seen(&mut self) {
         self.seen = self.shared.read().version;
     }
 
-    /// Waits until there is a value that was not seen here yet.
+    /// Waits for a value that this receiver has not seen.
     pub async fn changed(&mut self) -> Result<(), Ended> {
         loop {
-            // From here on no change goes by unheard, whether or not somebody waits already.
+            // Register before checking the version, so that no notification is lost.
             let changed = self.shared.changed.notified();
             let version = self.shared.read().version;
             if version != self.seen {
@@ -200,7 +193,7 @@ impl<T> Receiver<T> {
         }
     }
 
-    /// Waits for a value that is as wanted.
+    /// Waits until the value satisfies the predicate.
     pub async fn wait_for(&mut self, wanted: impl Fn(&T) -> bool) -> Result<T, Ended>
     where
         T: Clone,
@@ -225,7 +218,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_follows_hears_of_the_newest_value_once() {
+    async fn receiver_sees_latest_value_once() {
         let (sender, mut receiver) = follow(1);
         assert_eq!(*receiver.borrow(), 1);
         sender.replace(2);
@@ -245,7 +238,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn those_who_wait_are_woken_in_the_order_in_which_they_came() {
+    async fn waiters_wake_in_fifo_order() {
         let sender = Sender::new(0);
         let order = Arc::new(Mutex::new(Vec::new()));
         let mut tasks = Vec::new();
@@ -257,7 +250,7 @@ mod tests {
             }));
         }
         assert!(sender.is_followed());
-        // All of them wait, in the order in which they were started.
+        // Let every task start waiting, in spawn order.
         tokio::time::sleep(Duration::from_millis(1)).await;
         sender.replace(1);
         tokio::time::sleep(Duration::from_millis(1)).await;

@@ -1,4 +1,4 @@
-//! How many chunks a stripe has, and how many of them may be lost.
+//! Erasure coding geometry: the number of data and parity chunks in a stripe.
 
 use core::fmt;
 use core::str::FromStr;
@@ -6,10 +6,10 @@ use core::str::FromStr;
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-/// The most chunks that one stripe has.
+/// The maximum of k+m.
 pub const POSITIONS_MAX: usize = 32;
 
-/// k data and m parity chunks. Any k of the k+m give the bytes back.
+/// k data and m parity chunks. Any k of them suffice to recover the data.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Serialize)]
 #[cbor(map)]
 pub struct Geometry {
@@ -19,13 +19,10 @@ pub struct Geometry {
     m: u8,
 }
 
-/// Numbers of chunks that are not a geometry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{k}+{m} is not a geometry: at least one data chunk, and at most {POSITIONS_MAX} chunks in all")]
 pub struct InvalidGeometry {
-    /// Data chunks asked for.
     pub k: u8,
-    /// Parity chunks asked for.
     pub m: u8,
 }
 
@@ -43,22 +40,22 @@ impl Geometry {
         Self { k, m }
     }
 
-    /// How many chunks hold data.
+    /// The number of data chunks.
     pub const fn k(self) -> usize {
         self.k as usize
     }
 
-    /// How many chunks hold parity, which is how many may be lost.
+    /// The number of parity chunks, which is the number of losses tolerated.
     pub const fn m(self) -> usize {
         self.m as usize
     }
 
-    /// How many chunks there are.
+    /// The total number of chunks, k+m.
     pub const fn positions(self) -> usize {
         self.k() + self.m()
     }
 
-    /// What STANDARD is when a cluster is formed on so many drives.
+    /// The geometry of the STANDARD profile for a new cluster with this many drives.
     pub const fn standard_for(drives: usize) -> Self {
         match drives {
             0 | 1 => Self::known(1, 0),
@@ -71,8 +68,8 @@ impl Geometry {
         }
     }
 
-    /// What can be written when only so many drives are alive: the profile's m, and the largest k up to its own. The
-    /// geometry gives way, not the safety (invariant 9); `None` where not even 1+m fits, and the write is refused.
+    /// Reduces k to fit the available drives. m is never reduced (invariant 9): if not even 1+m fits, returns `None`
+    /// and the write must be rejected.
     pub const fn fit(self, living: usize) -> Option<Self> {
         if living < self.m() + 1 {
             return None;
@@ -134,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_geometry_gives_way_and_not_the_safety() {
+    fn fit_reduces_k_but_never_m() {
         let standard = Geometry::standard_for(6);
         assert_eq!(standard.to_string(), "4+2");
         for (living, fits) in [(7, "4+2"), (6, "4+2"), (5, "3+2"), (4, "2+2"), (3, "1+2")] {
@@ -144,14 +141,14 @@ mod tests {
     }
 
     #[test]
-    fn standard_always_fits_its_own_drives() {
+    fn standard_geometry_fits_drive_count() {
         for drives in 1..100 {
             assert!(Geometry::standard_for(drives).positions() <= drives);
         }
     }
 
     #[test]
-    fn what_is_no_geometry_is_refused() {
+    fn invalid_geometry_is_rejected() {
         assert!(Geometry::new(0, 2).is_err());
         assert!(Geometry::new(30, 3).is_err());
         assert!("4-2".parse::<Geometry>().is_err());

@@ -1,7 +1,7 @@
-//! Every name in the system is a type of its own, so that a drive's id can never stand where a node's belongs.
+//! Identifier types. Each kind of id is a distinct type, so they cannot be confused.
 //!
-//! Ids that random bits make are printed as fixed-width hexadecimal; the binary form is big-endian, so that byte order
-//! is value order and ids can stand inside row keys.
+//! Random ids are printed as fixed-width hexadecimal. The binary form is big-endian, so that byte order equals value
+//! order and ids can be used in row keys.
 
 use core::fmt;
 use core::str::FromStr;
@@ -9,13 +9,13 @@ use core::str::FromStr;
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A text or a byte string that is not an id of the kind asked for.
+/// Input that cannot be parsed as an id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a {kind}")]
 pub struct InvalidId {
-    /// What was expected, in a person's words.
+    /// The expected kind of id.
     pub kind: &'static str,
-    /// What was found instead, cut to a bounded length.
+    /// The input, truncated.
     pub text: String,
 }
 
@@ -32,7 +32,6 @@ macro_rules! hex_id {
         pub struct $name(pub $int);
 
         impl $name {
-            /// How many bytes the binary form has.
             pub const BYTES: usize = size_of::<$int>();
 
             /// Big-endian, so that byte order is value order.
@@ -40,7 +39,6 @@ macro_rules! hex_id {
                 self.0.to_be_bytes()
             }
 
-            /// The inverse of [`Self::to_bytes`].
             pub const fn from_bytes(bytes: [u8; size_of::<$int>()]) -> Self {
                 Self(<$int>::from_be_bytes(bytes))
             }
@@ -107,33 +105,33 @@ macro_rules! hex_id {
 }
 
 hex_id!(
-    /// One cluster: everything that shares one log. 128 random bits, drawn when it is formed.
+    /// A cluster: all nodes that share one log. 128 random bits, generated at bootstrap.
     ClusterId(u128), "cluster"
 );
 hex_id!(
-    /// One process that is a member of the cluster. 64 random bits.
+    /// A member process of the cluster. 64 random bits.
     NodeId(u64), "node"
 );
 hex_id!(
-    /// One directory on one device: the unit that fails and is placed on. 64 random bits, written in its `drive.json`.
+    /// A directory on one device: the unit of placement and failure. 64 random bits, stored in `drive.json`.
     DriveId(u64), "drive"
 );
 hex_id!(
-    /// One process start of a gateway or repair daemon, registered in the log. 64 random bits, so that no history, not
-    /// even one that was cut back by an operator, can issue it again.
+    /// One run of a gateway or repair daemon, registered in the log. 64 random bits, so that it is not reissued even
+    /// after an operator rolls the log back.
     SessionId(u64), "session"
 );
 hex_id!(
-    /// One bucket, for as long as it lives: made of the log index at which it was created, and of which operation of that
-    /// entry it was. A bucket made again under the same name is another bucket.
+    /// One incarnation of a bucket, derived from the log index and ordinal of the operation that created it. A
+    /// recreated bucket has a new id.
     BucketId(u64), "bucket"
 );
 hex_id!(
-    /// One start of the operation log on one roster of drives. 64 random bits.
+    /// One start of the operation log on a set of drives. 64 random bits.
     EpochId(u64), "epoch"
 );
 
-/// A place in the operation log: the only clock that orders.
+/// A position in the operation log, which defines the order of all changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, Encode, Decode)]
 #[serde(transparent)]
 #[cbor(transparent)]
@@ -145,20 +143,18 @@ impl fmt::Display for LogIndex {
     }
 }
 
-/// The name of one attempt to write one thing, never used twice (invariant 5).
+/// Identifies one write attempt and is never reused (invariant 5).
 ///
-/// Two attempts at the same position of the same stripe differ in their write ids, so they live side by side on a drive
-/// and a delete names exactly one of them.
+/// Two attempts at the same stripe position have different write ids, so both can exist on a drive and a delete affects
+/// exactly one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteId {
-    /// Whose attempt it is.
     pub session: SessionId,
-    /// Grows by one with each attempt of the session.
+    /// Incremented for each attempt in the session.
     pub counter: u64,
 }
 
 impl WriteId {
-    /// How many bytes the binary form has.
     pub const BYTES: usize = 16;
 
     /// Session, then counter, both big-endian.
@@ -169,7 +165,6 @@ impl WriteId {
         bytes
     }
 
-    /// The inverse of [`Self::to_bytes`].
     pub fn from_bytes(bytes: [u8; Self::BYTES]) -> Self {
         let [s0, s1, s2, s3, s4, s5, s6, s7, c0, c1, c2, c3, c4, c5, c6, c7] = bytes;
         Self {
@@ -221,7 +216,7 @@ impl<'b, C> Decode<'b, C> for WriteId {
     }
 }
 
-/// One coded group of k+m chunks, named by the write that first made it.
+/// A group of k+m chunks, identified by the write that created it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct StripeId(#[n(0)] pub WriteId);
@@ -238,20 +233,17 @@ impl fmt::Debug for StripeId {
     }
 }
 
-/// Immutable bytes of one object, known by this name for as long as anything refers to them. Logical: never a place on
-/// a disk.
+/// An immutable byte range of one object. The id is logical and does not change when the data moves.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct ExtentId {
-    /// The write that brought the bytes.
     #[n(0)]
     pub write: WriteId,
-    /// Which of the extents of that write, where one write packs many.
+    /// Distinguishes the extents packed by one write.
     #[n(1)]
     pub ordinal: u16,
 }
 
 impl ExtentId {
-    /// How many bytes the binary form has.
     pub const BYTES: usize = WriteId::BYTES + 2;
 
     /// Write id, then ordinal, big-endian.
@@ -275,19 +267,18 @@ impl fmt::Debug for ExtentId {
     }
 }
 
-/// One version of an object: where in the log it was made. A later version compares greater.
+/// An object version, identified by the log position that created it. Later versions compare greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct VersionId {
-    /// The log entry that made it.
     #[n(0)]
     pub index: LogIndex,
-    /// Which operation of that entry.
+    /// The position of the operation within the log entry.
     #[n(1)]
     pub ordinal: u16,
 }
 
 impl fmt::Display for VersionId {
-    /// As clients see it: opaque to them, 20 hexadecimal digits.
+    /// The opaque form shown to clients: 20 hexadecimal digits.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}{:04x}", self.index.0, self.ordinal)
     }
@@ -317,7 +308,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn ids_survive_text_and_bytes(session: u64, counter: u64, index: u64, ordinal: u16) {
+        fn ids_round_trip(session: u64, counter: u64, index: u64, ordinal: u16) {
             let write = WriteId { session: SessionId(session), counter };
             prop_assert_eq!(write.to_string().parse::<WriteId>().unwrap(), write);
             prop_assert_eq!(WriteId::from_bytes(write.to_bytes()), write);
@@ -338,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_text_is_refused() {
+    fn malformed_ids_are_rejected() {
         for text in ["", "1", "+00000000000000f", "00000000000000FF", "000000000000000000"] {
             assert!(text.parse::<DriveId>().is_err(), "{text}");
         }

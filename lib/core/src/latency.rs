@@ -1,12 +1,11 @@
-//! How long a drive takes, in a few hundred counters: enough to know when an answer is late and another drive should be
-//! asked as well.
+//! Latency histograms, used to decide when to hedge a read and when to throttle background work.
 //!
 //! ```text
-//! microseconds  0 1 2 .. 7 | 8 .. 15 | 16 18 20 .. 30 | 32 36 .. 60 | ...      eight counters for each power of two
+//! microseconds  0 1 2 .. 7 | 8 .. 15 | 16 18 20 .. 30 | 32 36 .. 60 | ...      eight counters per power of two
 //! ```
 //!
-//! So a quantile is at most an eighth too large, and never too small. What counts is how the drive does now: after every
-//! few thousand answers all counters are halved, so that an hour of the past weighs less than the last minute.
+//! A quantile is overestimated by at most an eighth and never underestimated. All counters are halved every few
+//! thousand samples, so recent samples dominate.
 
 use core::fmt;
 use core::sync::atomic::{AtomicU64, Ordering};
@@ -18,87 +17,76 @@ use minicbor::{Decode, Encode};
 /// Counters for each power of two.
 const STEPS: u64 = 8;
 
-/// Powers of two above the first eight microseconds: up to 2^29 us, some nine minutes. What takes longer counts as that.
+/// Powers of two above the first eight microseconds, up to 2^29 us (about nine minutes). Longer samples are clamped.
 const POWERS: usize = 27;
 
 const COUNTERS: usize = STEPS as usize * (POWERS + 1);
 
-/// After so many answers older ones count half.
+/// Counters are halved after this many samples.
 const WINDOW: u64 = 4096;
 
-/// What is known of one kind of operation.
+/// Recent latency quantiles of one kind of operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Quantiles {
-    /// How many answers there were in all.
+    /// The total number of samples, without decay.
     pub count: u64,
-    /// Half of the recent ones took no longer.
     pub p50: Duration,
-    /// Nineteen of twenty.
     pub p95: Duration,
-    /// Ninety-nine of a hundred.
     pub p99: Duration,
 }
 
-/// A drive's operations, as whoever asked it has seen them. Only what succeeded counts.
+/// Latencies of a drive's successful operations, as seen by the caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Latencies {
-    /// Storing a chunk, the wait in the queue included.
+    /// Includes time spent in the queue.
     pub put: Quantiles,
-    /// Reading blocks, from memory or from the device.
     pub get: Quantiles,
-    /// Reading a head.
     pub head: Quantiles,
-    /// Reading a whole chunk back from the device.
     pub read_back: Quantiles,
-    /// Deleting a chunk.
     pub delete: Quantiles,
-    /// A page of a listing.
     pub list: Quantiles,
 }
 
-/// What clients wait for, counted apart from what a server does for itself: whoever works in the background gives way by it.
+/// Latencies of client requests, excluding internal work. Background work throttles itself based on them.
 #[derive(Debug, Default)]
 pub struct Foreground {
-    /// Until the answer to a read begins.
+    /// Time to the first byte of a read.
     pub reads: Histogram,
-    /// Until a write of few bytes is answered. One of many takes as long as its client.
+    /// Duration of small writes. The duration of a large write depends on the client.
     pub writes: Histogram,
 }
 
 impl Foreground {
-    /// What was counted since the last call, and forgets it: see [`Histogram::take`].
+    /// Returns and resets the samples; see [`Histogram::take`].
     pub fn take(&self) -> Waits {
         Waits { reads: self.reads.take(), writes: self.writes.take() }
     }
 }
 
-/// What clients have waited for a while, as one node tells it another.
+/// Client latencies over an interval, as reported between nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Waits {
-    /// For reads.
     #[n(0)]
     pub reads: Tally,
-    /// For writes of few bytes.
     #[n(1)]
     pub writes: Tally,
 }
 
 impl Waits {
-    /// Adds what other clients have waited.
     pub fn add(&mut self, others: &Self) {
         self.reads.add(&others.reads);
         self.writes.add(&others.writes);
     }
 }
 
-/// Answers by how long they took: how many for each counter that has any. Those of several nodes are added before anything is said of
-/// them, for the slowest twentieth of all is no mean of those of each.
+/// A sparse histogram. Those of several nodes are merged before quantiles are computed, because quantiles cannot be
+/// averaged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
 pub struct Tally(#[n(0)] BTreeMap<u16, u64>);
 
 impl Tally {
-    /// Adds others. What another node says may be anything, and counts for what it could be.
+    /// Merges another histogram. It may come from a peer, so out-of-range values are clamped.
     pub fn add(&mut self, others: &Self) {
         for (&counter, &count) in &others.0 {
             let known = self.0.entry(counter.min(COUNTERS as u16 - 1)).or_default();
@@ -106,7 +94,6 @@ impl Tally {
         }
     }
 
-    /// How many there are, and how long they took.
     pub fn quantiles(&self) -> Quantiles {
         let mut counters = [0; COUNTERS];
         for (&counter, &count) in &self.0 {
@@ -117,7 +104,7 @@ impl Tally {
     }
 }
 
-/// Counts durations. Shared between threads without a lock; some two kilobytes.
+/// A lock-free histogram of durations, about two kilobytes in size.
 pub struct Histogram {
     counters: [AtomicU64; COUNTERS],
     count: AtomicU64,
@@ -136,7 +123,6 @@ impl fmt::Debug for Histogram {
 }
 
 impl Histogram {
-    /// Counts one answer.
     pub fn record(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.counters[counter_of(micros)].fetch_add(1, Ordering::Relaxed);
@@ -145,13 +131,13 @@ impl Histogram {
         }
     }
 
-    /// What is known now. Answers that arrive meanwhile may count or not.
+    /// Concurrent samples may or may not be included.
     pub fn quantiles(&self) -> Quantiles {
         let counters: Vec<u64> = self.counters.iter().map(|counter| counter.load(Ordering::Relaxed)).collect();
         Self::quantiles_of(&counters, self.count.load(Ordering::Relaxed))
     }
 
-    /// What was counted since the last call, and forgets it. For one who asks regularly; two would take it from each other.
+    /// Returns and resets the samples. There must be only one consumer.
     pub fn take(&self) -> Tally {
         let counted = (0..).zip(&self.counters).map(|(at, counter)| (at, counter.swap(0, Ordering::Relaxed)));
         Tally(counted.filter(|(_, count)| *count > 0).collect())
@@ -171,7 +157,7 @@ impl Histogram {
         Quantiles { count, p50: quantile(50), p95: quantile(95), p99: quantile(99) }
     }
 
-    /// An answer that is counted while this runs may be lost, or count whole: nobody will notice.
+    /// A concurrent sample may be lost or escape the decay, which is harmless.
     fn halve(&self) {
         for counter in &self.counters {
             let half = counter.load(Ordering::Relaxed) / 2;
@@ -189,7 +175,7 @@ fn counter_of(micros: u64) -> usize {
     ((u64::from(power) + 1) * STEPS + step).min(COUNTERS as u64 - 1) as usize
 }
 
-/// The longest duration that a counter stands for, in microseconds.
+/// The upper bound of a counter's range, in microseconds.
 fn upper_end(counter: usize) -> u64 {
     let counter = counter as u64;
     if counter < STEPS {
@@ -204,13 +190,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_is_never_told_too_short_and_at_most_an_eighth_too_long() {
+    fn bucket_error_is_at_most_an_eighth() {
         let mut last = 0;
         for micros in (0..5000).chain((13..29).map(|power| (1u64 << power) + power)) {
             let told = upper_end(counter_of(micros));
-            assert!(told >= micros && told <= micros + micros / 8, "{micros} us are told as {told}");
+            assert!(told >= micros && told <= micros + micros / 8, "{micros} us is reported as {told}");
             if micros < 5000 {
-                assert!(told >= last, "longer is never told as shorter");
+                assert!(told >= last, "buckets are monotonic");
                 last = told;
             }
         }
@@ -218,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_are_those_of_what_was_counted() {
+    fn quantiles_match_samples() {
         let histogram = Histogram::default();
         assert_eq!(histogram.quantiles(), Quantiles::default());
         for micros in 1..=1000 {
@@ -228,12 +214,12 @@ mod tests {
         assert_eq!(found.count, 1000);
         for (told, exact) in [(found.p50, 500), (found.p95, 950), (found.p99, 990)] {
             let told = told.as_micros() as u64;
-            assert!(told >= exact && told <= exact + exact / 8, "{exact} is told as {told}");
+            assert!(told >= exact && told <= exact + exact / 8, "{exact} is reported as {told}");
         }
     }
 
     #[test]
-    fn what_is_taken_is_counted_once() {
+    fn take_resets_samples() {
         let histogram = Histogram::default();
         for _ in 0..10 {
             histogram.record(Duration::from_millis(5));
@@ -247,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn the_slowest_of_all_nodes_are_the_slowest_of_their_answers_together() {
+    fn merged_quantiles_cover_all_nodes() {
         let waits = |answers, millis| {
             let clients = Foreground::default();
             (0..answers).for_each(|_| clients.reads.record(Duration::from_millis(millis)));
@@ -263,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_node_says_may_be_anything() {
+    fn out_of_range_peer_values_are_clamped() {
         let told = minicbor::to_vec(BTreeMap::from([(3_u16, u64::MAX), (u16::MAX, u64::MAX)])).unwrap();
         let odd: Tally = minicbor::decode(&told).unwrap();
         let mut all = odd.clone();
@@ -274,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_long_ago_weighs_little() {
+    fn old_samples_decay() {
         let histogram = Histogram::default();
         for _ in 0..10 * WINDOW {
             histogram.record(Duration::from_micros(100));

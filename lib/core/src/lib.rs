@@ -1,22 +1,21 @@
-//! The vocabulary of Cairn, and its pure decisions. No I/O in here: every other room depends on this one, and this one
-//! on none.
+//! Shared types and pure logic. This crate performs no I/O and depends on no other Cairn crate.
 //!
 //! ```text
 //! version (an object) -> extent (named bytes) -> stripe (k+m) -> chunk (one drive) -> block (one checksum)
 //! ```
 //!
-//! - [`ids`]: every name is a type of its own; [`names`]: those that people choose
-//! - [`geometry`]: k+m, and what fits when drives are missing; [`stripe`]: which byte lies in which chunk
-//! - [`ring`]: on which drives a stripe's chunks go
-//! - [`chunk`]: a piece of a stripe and the checksums that bind it to its place
-//! - [`chunk_store`]: the one way to a drive, near or far
-//! - [`cipher`]: what keeps the bytes of an object secret there
-//! - [`clock`], [`entropy`]: the only doors to time and randomness
-//! - [`follow`]: a value that many wait for
-//! - [`latency`]: how long a drive takes
-//! - [`buffers`]: long memory, used again
+//! - [`ids`], [`names`]: identifiers; bucket names and object keys
+//! - [`geometry`], [`stripe`]: k+m, and the mapping of stripe offsets to chunks
+//! - [`ring`]: placement of chunks on drives
+//! - [`chunk`]: chunk headers and block checksums
+//! - [`chunk_store`], [`capacity`]: the interface to a local or remote drive, and its fullness
+//! - [`cipher`]: encryption at rest
+//! - [`clock`], [`entropy`]: the interfaces to time and randomness
+//! - [`watch`]: a deterministic watch channel
+//! - [`latency`]: latency histograms
+//! - [`buffers`]: a pool of large buffers
 //! - [`admission`]: bounded slots, shared fairly between source addresses
-//! - [`units`]: sizes that several rooms share
+//! - [`units`]: shared sizes and limits
 
 pub mod admission;
 pub mod buffers;

@@ -1,4 +1,4 @@
-//! Names that people choose: buckets and keys. Checked once, when they are made.
+//! Bucket names and object keys, validated on construction.
 
 use core::fmt;
 
@@ -6,17 +6,14 @@ use minicbor::{Decode, Encode};
 
 use crate::units::OBJECT_KEY_BYTES_MAX;
 
-/// Why a name is not one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidName {
-    /// Not what S3 allows for a bucket.
-    #[error("a bucket name has 3 to 63 of a-z, 0-9, '.' and '-', begins and ends with a letter or digit")]
+    #[error("a bucket name must have 3 to 63 characters from a-z, 0-9, '.' and '-', and begin and end with a letter \
+     or digit")]
     Bucket,
-    /// A key without a byte.
-    #[error("a key has at least one byte")]
+    #[error("a key must not be empty")]
     KeyEmpty,
-    /// A key of more than 1,024 bytes.
-    #[error("a key has at most {OBJECT_KEY_BYTES_MAX} bytes of UTF-8")]
+    #[error("a key must not exceed {OBJECT_KEY_BYTES_MAX} bytes of UTF-8")]
     KeyTooLong,
 }
 
@@ -26,7 +23,6 @@ pub enum InvalidName {
 pub struct BucketName(#[n(0)] String);
 
 impl BucketName {
-    /// Checks a name by the rules of S3.
     pub fn new(name: impl Into<String>) -> Result<Self, InvalidName> {
         let name = name.into();
         let inside = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
@@ -42,7 +38,6 @@ impl BucketName {
         if well_formed { Ok(Self(name)) } else { Err(InvalidName::Bucket) }
     }
 
-    /// As text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -54,7 +49,6 @@ impl BucketName {
 pub struct ObjectKey(#[n(0)] String);
 
 impl ObjectKey {
-    /// Checks the length.
     pub fn new(key: impl Into<String>) -> Result<Self, InvalidName> {
         let key = key.into();
         match key.len() {
@@ -64,7 +58,6 @@ impl ObjectKey {
         }
     }
 
-    /// As text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -110,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn any_key_of_up_to_1024_bytes_is_one() {
+    fn any_key_up_to_1024_bytes_is_valid() {
         for good in ["a", "a/b", "../x", "./y", "a//b", "\u{1}\n", &"ä".repeat(512)] {
             assert!(ObjectKey::new(good).is_ok());
         }

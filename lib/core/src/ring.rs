@@ -1,12 +1,13 @@
-//! Where new data goes: consistent hashing over the drives. Pure arithmetic.
+//! Placement of new data by consistent hashing.
 //!
-//! Each drive has points on a ring, as many as its weight gives it. A stripe's id is a point too, and the stripe takes
-//! the drives that it meets on its way round. So a drive that comes or goes moves only what it takes or held.
+//! Each drive has a number of points on a ring, proportional to its weight. A stripe's id hashes to a starting point,
+//! and the stripe takes drives in ring order from there. Adding or removing a drive therefore moves only that drive's
+//! share.
 //!
-//! The walk spreads: first over zones, then over nodes, then over drives. How many positions one zone, and inside it one
-//! node, may take is the smallest number with which all positions find a place; a loss of either then costs as little
-//! as the topology allows. These bounds are nested, so taking the first drives that fit is a greedy choice over a
-//! matroid: it never gets stuck, and one drive more or less exchanges at most one drive of a stripe.
+//! Positions are spread over zones first, then nodes, then drives. The limit per zone, and within it per node, is the
+//! smallest that lets all positions be placed, which minimizes the effect of losing either. The limits are nested, so
+//! taking the first drives that fit is a greedy choice over a matroid: it always succeeds, and adding or removing one
+//! drive changes at most one drive of a stripe.
 //!
 //! ```text
 //!        stripe
@@ -14,57 +15,50 @@
 //!  --b---a-+--c--c---a---b---d---c--     4 positions, 2 zones {a b} {c d}: c, a, b, d
 //! ```
 //!
-//! The ring decides where new data goes and where rebalancing would like old data. It never has to be right about where
-//! data is: that stands in the stripe's row.
+//! The ring chooses targets for new data and for rebalancing. The actual location of data is recorded in the stripe's
+//! row.
 
 use crate::geometry::POSITIONS_MAX;
 use crate::ids::{DriveId, NodeId, StripeId};
 
-/// How many points a drive of average weight has. The share of a drive strays by about 1/sqrt(points): 3 % here, at
-/// 12 KiB of memory for each drive.
+/// Points for a drive of average weight. A drive's share deviates by about 1/sqrt(points): 3 %, for 12 KiB of memory
+/// per drive.
 const POINTS_PER_DRIVE: u64 = 1024;
 
-/// So many points for each position are far more than a stripe passes where its drives can be used, and far fewer than a ring has.
+/// Limits the fast path's walk: far more points than a healthy placement needs, and far fewer than the ring has.
 const STEPS_PER_POSITION: usize = 16;
 
-/// A drive as the ring sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RingDrive {
-    /// Which drive.
     pub drive: DriveId,
-    /// The node it belongs to.
     pub node: NodeId,
-    /// What fails together above the node. Nodes of which nobody said it share the empty zone.
+    /// The failure domain above the node. Nodes without a configured zone share the empty zone.
     pub zone: String,
-    /// How much of the data it takes, against the others. A drive of weight 0 takes none.
+    /// The drive's relative share of the data. A drive of weight 0 receives none.
     pub weight: u32,
 }
 
-/// Fewer drives than positions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{wanted} drives are wanted and {usable} can be used")]
+#[error("{wanted} drives are required, but only {usable} are usable")]
 pub struct TooFewDrives {
-    /// How many positions there are to place.
     pub wanted: usize,
-    /// How many drives could take one.
     pub usable: usize,
 }
 
-/// The placement ring. Immutable: a change of topology makes a new one.
+/// The placement ring. It is immutable and rebuilt when the topology changes.
 ///
-/// Shares follow the weights as long as no drive's fair share of a stripe comes near one position: no drive takes two
-/// positions of one stripe, and no zone or node more than the spread allows, whatever its weight.
+/// Shares follow the weights unless a drive's fair share approaches one position per stripe. Regardless of weight, a
+/// drive holds at most one position of a stripe, and zones and nodes stay within their limits.
 #[derive(Debug, Clone)]
 pub struct Ring {
-    /// In order of their ids.
+    /// Sorted by id.
     drives: Vec<Member>,
-    /// The zone of each node.
     node_zones: Vec<u32>,
     zones: usize,
-    /// Points in ascending order, and whose each is.
+    /// Points in ascending order; `owners` holds the drive index of each.
     points: Vec<u64>,
     owners: Vec<u32>,
-    /// The bounds for none, one, two positions and so on, where every drive can be used.
+    /// The limits when all drives are usable, indexed by the number of positions.
     bounds: Vec<Bounds>,
 }
 
@@ -75,7 +69,7 @@ struct Member {
     zone: u32,
 }
 
-/// How many positions of one stripe a zone and a node may take.
+/// The maximum number of a stripe's positions per zone and per node.
 #[derive(Debug, Clone, Copy)]
 struct Bounds {
     zone: usize,
@@ -83,11 +77,11 @@ struct Bounds {
 }
 
 impl Ring {
-    /// Builds the ring. The order of the drives does not matter; a drive is named once.
+    /// Builds the ring. Drives may be in any order but must be distinct.
     pub fn new(drives: impl IntoIterator<Item = RingDrive>) -> Self {
         let mut listed: Vec<RingDrive> = drives.into_iter().filter(|drive| drive.weight > 0).collect();
         listed.sort_by_key(|drive| drive.drive);
-        assert!(listed.windows(2).all(|pair| pair[0].drive != pair[1].drive), "a drive is on the ring once");
+        assert!(listed.windows(2).all(|pair| pair[0].drive != pair[1].drive), "drives are distinct");
 
         let mut zones: Vec<&str> = listed.iter().map(|drive| drive.zone.as_str()).collect();
         zones.sort_unstable();
@@ -123,21 +117,20 @@ impl Ring {
         ring
     }
 
-    /// How many of the ring's drives can be used: what a geometry has to fit.
+    /// The number of usable drives.
     pub fn count(&self, usable: &dyn Fn(DriveId) -> bool) -> usize {
         self.drives.iter().filter(|drive| usable(drive.id)).count()
     }
 
-    /// So many distinct drives for a stripe, spread as far as the usable ones allow. The order says nothing beyond
-    /// which position goes where.
+    /// Chooses a distinct drive for each position, spread as widely as the usable drives allow.
     pub fn place(
         &self,
         stripe: StripeId,
         positions: usize,
         usable: &dyn Fn(DriveId) -> bool,
     ) -> Result<Vec<DriveId>, TooFewDrives> {
-        // Fewer drives never spread further. So where the usable ones fill the bounds of all drives, these are theirs, too, and
-        // nobody has to be asked but whom the stripe meets.
+        // Fast path: a subset of drives cannot spread more widely than all of them. If a placement satisfies the limits
+        // for all drives, it is optimal, and only the drives on the walk need to be checked.
         if let Some(bounds) = self.bounds.get(positions) {
             let walk = self.walk(stripe).take(positions * STEPS_PER_POSITION);
             if let Some(placed) = self.meet(walk, positions, *bounds, |owner| usable(self.drives[owner].id)) {
@@ -147,7 +140,7 @@ impl Ring {
         self.place_among(stripe, positions, usable)
     }
 
-    /// The same, for whatever spread the usable drives allow: each is asked.
+    /// Slow path: checks every drive and computes the limits for the usable ones.
     fn place_among(
         &self,
         stripe: StripeId,
@@ -163,7 +156,7 @@ impl Ring {
         Ok(placed.expect("the bounds were chosen so that every position finds a drive"))
     }
 
-    /// The first free drives on a walk that are within the bounds; none where it ends before there are enough.
+    /// Takes the first usable drives on the walk that stay within the limits, or returns `None` if there are too few.
     fn meet(
         &self,
         mut walk: impl Iterator<Item = usize>,
@@ -188,13 +181,13 @@ impl Ring {
         Some(met.into_iter().map(|drive| drive.id).collect())
     }
 
-    /// A drive for one more position of a stripe whose other positions are on `taken`: in the zone, then on the node,
-    /// that has the fewest of them. None of the taken drives; `None` when no other can be used.
+    /// Chooses a drive for one more position of a stripe whose other positions are on `taken`, preferring the zone and
+    /// then the node that hold the fewest. Returns `None` if no other drive is usable.
     pub fn next(&self, stripe: StripeId, taken: &[DriveId], usable: &dyn Fn(DriveId) -> bool) -> Option<DriveId> {
         let mut zone_load = vec![0usize; self.zones];
         let mut node_load = vec![0usize; self.node_zones.len()];
         for drive in taken {
-            // A drive that has left the ring weighs on nothing that new data can go to.
+            // Drives that are no longer on the ring do not count.
             if let Ok(owner) = self.drives.binary_search_by_key(drive, |drive| drive.id) {
                 node_load[self.drives[owner].node as usize] += 1;
                 zone_load[self.drives[owner].zone as usize] += 1;
@@ -209,7 +202,7 @@ impl Ring {
         self.walk(stripe).find(|&owner| loads[owner] == Some(least)).map(|owner| self.drives[owner].id)
     }
 
-    /// The owners of all points, once round, from the stripe's own point on.
+    /// The owners of all points in ring order, starting at the stripe's point.
     fn walk(&self, stripe: StripeId) -> impl Iterator<Item = usize> {
         let hash = blake3::derive_key("cairn 2026 placement ring stripe v1", &stripe.0.to_bytes());
         let [a, b, c, d, e, f, g, h, ..] = hash;
@@ -218,7 +211,7 @@ impl Ring {
         after.iter().chain(before).map(|&owner| owner as usize)
     }
 
-    /// The tightest spread that has room for all positions: first over zones, then, inside it, over nodes.
+    /// The smallest limits, per zone and then per node, that fit all positions.
     fn tightest(&self, free: &[bool], positions: usize) -> Bounds {
         let mut node_drives = vec![0usize; self.node_zones.len()];
         for (drive, _) in self.drives.iter().zip(free).filter(|(_, free)| **free) {
@@ -232,7 +225,7 @@ impl Ring {
             zones.into_iter().map(|drives| zone_bound.min(drives)).sum()
         };
         let least = |fits: &dyn Fn(usize) -> bool| {
-            (0..=positions).find(|&bound| fits(bound)).expect("as many as there are positions is bound enough")
+            (0..=positions).find(|&bound| fits(bound)).expect("a limit equal to the number of positions always fits")
         };
         let zone = least(&|bound| room(bound, positions) >= positions);
         let node = least(&|bound| room(zone, bound) >= positions);
@@ -240,8 +233,8 @@ impl Ring {
     }
 }
 
-/// The first points of a drive. More of them are the same ones and others after them, so that a change of weight keeps
-/// most of what was placed.
+/// The first `count` points of a drive. They are a prefix of a fixed sequence, so a weight change preserves most
+/// placements.
 fn points_of(drive: DriveId, count: usize) -> Vec<u64> {
     let mut bytes = vec![0; count * 8];
     blake3::Hasher::new_derive_key("cairn 2026 placement ring drive v1")

@@ -1,4 +1,4 @@
-//! What coding costs: parity, reconstruction, sealing, reading back, placement. `cargo bench -p cairn-erasure`.
+//! Benchmarks of encoding, reconstruction, hashing, reading and placement: `cargo bench -p cairn-erasure`.
 
 use std::collections::BTreeSet;
 use std::hint::black_box;
@@ -18,7 +18,7 @@ use cairn_erasure::{
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use futures::executor::block_on;
 
-// As the binary has it: with the system's allocator large buffers are returned and faulted in again each time.
+// Use the server's allocator. The system allocator unmaps large buffers and faults them in again each time.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -59,7 +59,7 @@ fn coding(c: &mut Criterion) {
                 b.iter(|| black_box(reconstruct(geometry, &survivors, &wanted, bytes)));
             });
         }
-        // What the recipes replaced, for comparison.
+        // The library's FFT decoder, for comparison with the decode matrix.
         let lost = geometry.m();
         group.bench_function(BenchmarkId::new(format!("transform {lost}"), &name), |b| {
             b.iter(|| {
@@ -102,7 +102,7 @@ fn sealing(c: &mut Criterion) {
     group.finish();
 }
 
-/// The hashing alone, which is the larger part of sealing: the block size decides what it costs.
+/// Hashing dominates the cost of building a stripe, and its speed depends on the block size.
 fn hashing(c: &mut Criterion) {
     let mut group = c.benchmark_group("hash 1 MiB");
     let body = [bytes_of(1, MIB)];
@@ -118,16 +118,16 @@ fn hashing(c: &mut Criterion) {
     group.finish();
 }
 
-/// Goes through an extent of 16 MiB as a GET does.
+/// Reads a 16 MiB extent sequentially, like a GET.
 fn go_through(reader: &StripeReader, places: &StripePlaces, mut ahead: Option<Ahead>) {
     let (mut at, end) = (0, 16 * MIB as u64);
     while at < end {
         let read = block_on(reader.read_on(places, at..end, 512 * KIB as u64, ahead.as_mut()));
-        at += read.expect("two of six may be away").iter().map(|part| part.len() as u64).sum::<u64>();
+        at += read.expect("4+2 tolerates two unavailable drives").iter().map(|part| part.len() as u64).sum::<u64>();
     }
 }
 
-/// Checking and decoding alone: the drives give what they have in memory, without a copy.
+/// Measures only verification and decoding: the in-memory drives do not copy.
 fn reading(c: &mut Criterion) {
     let mut group = c.benchmark_group("read 16 MiB of 4+2 in order");
     let (memory, pool, faults) = (MemoryDrives::new(6), CodingPool::inline(), Arc::new(FaultLog::default()));
@@ -139,11 +139,11 @@ fn reading(c: &mut Criterion) {
         runtime.block_on(writer.write(&sealed, targets, &mut || memory.fresh())).expect("every drive takes its chunk");
     let (places, reader) = (written.places, StripeReader::new(memory.drives.clone(), pool, faults.clone()));
     group.throughput(Throughput::Bytes(16 * MIB as u64));
-    group.bench_function("all drives there", |b| b.iter(|| go_through(&reader, &places, None)));
+    group.bench_function("all drives available", |b| b.iter(|| go_through(&reader, &places, None)));
     for place in &places.positions[1..3] {
         memory.drive(place.drive).set_fault(DriveFault::Unavailable);
     }
-    for (name, keeps) in [("two lost", false), ("two lost, what is read is kept", true)] {
+    for (name, keeps) in [("two lost", false), ("two lost, with read-ahead cache", true)] {
         group.bench_function(name, |b| {
             b.iter(|| {
                 go_through(&reader, &places, keeps.then(Ahead::default));

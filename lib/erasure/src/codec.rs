@@ -1,16 +1,15 @@
-//! Reed-Solomon: data chunks to parity, and any k chunks to the others. Pure; the cost is the processor's alone.
+//! Reed-Solomon encoding and reconstruction. No I/O.
 //!
-//! Both directions work in columns that fit a core's cache: the code mixes only bytes at the same offset of the chunks,
-//! so the parity of a column is that column of the parity. The unit below which it does not divide is
-//! [`CHUNK_ALIGNMENT`](cairn_core::stripe::CHUNK_ALIGNMENT) bytes.
+//! The code combines only bytes at the same offset in each chunk, so both directions work on cache-sized columns. The
+//! smallest column is [`CHUNK_ALIGNMENT`](cairn_core::stripe::CHUNK_ALIGNMENT) bytes.
 //!
-//! - [`encode`]: the parity of a stripe, by the transform of reed-solomon-simd
-//! - [`reconstruct`]: lost chunks, data and parity alike, as a weighted sum of k others
-//! - `recipe`: the weights of that sum, worked out once for each pattern of losses
-//! - `columns`: chunks that lie in memory in several parts, read side by side
+//! - [`encode`]: computes parity with reed-solomon-simd
+//! - [`reconstruct`]: computes lost data or parity chunks as weighted sums of k others
+//! - `decode_matrix`: computes and caches the weights for each erasure pattern
+//! - `columns`: a cursor over non-contiguous chunks
 //!
-//! What lies on drives was made by this code, so its parity must stay the same for ever:
-//! [`Code`](cairn_core::chunk::Code) names it, and known answers in the tests pin it.
+//! The parity is part of the on-disk format and must never change. [`Code`](cairn_core::chunk::Code) identifies it, and
+//! test vectors pin it.
 
 mod columns;
 mod encode;

@@ -1,26 +1,25 @@
-//! Bytes to stripes and back: Reed-Solomon codec, stripe writer, stripe reader.
+//! Erasure coding: the Reed-Solomon codec, and building, writing and reading stripes.
 //!
 //! ```text
-//! extents -> StripeBuilder -> SealedStripe -> StripeWriter -> drives      -> WrittenStripe (for the metadata)
-//! bytes   <- StripeReader  <- StripePlaces (from the metadata)
+//! extents -> StripeBuilder -> EncodedStripe -> StripeWriter -> drives -> WrittenStripe (for the metadata)
+//! bytes   <- StripeReader  <- StripePlacement (from the metadata)
 //!                 ^ any k chunks of k+m
 //! ```
 //!
-//! - [`stripe_builder`]: extents laid out, coded and hashed. Pure
-//! - [`stripe_writer`]: all chunks durable on distinct drives, around those that fail
-//! - [`stripe_reader`]: ranges back, every block verified, decoded around what is lost; chunks made anew for repair
-//! - [`codec`]: the parity itself, and the way back from any k chunks. Pure
+//! - [`stripe_builder`]: lays out, encodes and checksums extents; no I/O
+//! - [`stripe_writer`]: stores all chunks durably on distinct drives, replacing drives that fail
+//! - [`stripe_reader`]: verified, degraded and hedged reads; chunk reconstruction for repair
+//! - [`codec`]: parity computation and reconstruction; no I/O
 //! - [`toc`]: a stripe's table of contents
-//! - [`pool`]: where all that costs processor time runs
-//! - [`testing`]: drives in memory that fail on demand
+//! - [`pool`]: runs CPU-heavy work off the async threads
+//! - [`testing`]: in-memory drives with fault injection
 //!
-//! What is not here: which drives may be used (the caller says so), what happens to chunks that a failed write left
-//! (the caller condemns them), how much memory a write takes (the caller reserves it before it reads a byte: the
-//! extents' bytes, and m/k of that for parity).
+//! The caller decides which drives are usable, condemns the chunks that a failed write leaves behind, and reserves
+//! memory for a write (the extents' bytes, plus m/k of that for parity).
 //!
-//! Words: a **position** is one of a stripe's k+m chunks, data first; a **column** is the same range of bytes in several
-//! chunks; a **run** is a range of bytes in one chunk; a **survivor** is a chunk that others are decoded from; an
-//! **attempt** is a name under which a chunk may lie on a drive.
+//! Terms: a **position** is the index of a chunk in its stripe, data first; a **column** is the same byte range in
+//! several chunks; a **survivor** is a chunk from which others are decoded; an **attempt** is a name under which a
+//! chunk may exist on a drive.
 
 pub mod codec;
 pub mod pool;

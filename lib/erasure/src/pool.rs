@@ -1,4 +1,4 @@
-//! Where coding and hashing run: beside the network's tasks, never in their way.
+//! Runs encoding and hashing on blocking threads, so that they do not stall network tasks.
 
 use std::future::pending;
 use std::num::NonZeroUsize;
@@ -10,38 +10,35 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Work on no more bytes than this is done where it is asked for: it takes some ten microseconds, as much as the way
-/// to another thread and back.
+/// Work up to this size runs inline: it takes about ten microseconds, as long as a round trip to another thread.
 pub const INLINE_BYTES_MAX: usize = 64 * 1024;
 
-/// A bounded number of coding jobs at once. Cheap to clone; clones share the bound.
+/// Limits the number of concurrent coding jobs. Clones share the limit.
 ///
-/// More jobs than cores would only take memory bandwidth from one another. A job never starts another, so nobody waits
-/// for a slot while holding one (invariant 14).
+/// More jobs than cores would only compete for memory bandwidth. A job never starts another job, so no task waits for a
+/// slot while holding one (invariant 14).
 #[derive(Debug, Clone)]
 pub struct CodingPool {
-    /// None: everything is done where it is asked for.
+    /// `None` runs all work inline.
     slots: Option<Arc<Semaphore>>,
 }
 
 impl CodingPool {
-    /// So many jobs at once.
     pub fn new(jobs: NonZeroUsize) -> Self {
         Self { slots: Some(Arc::new(Semaphore::new(jobs.get()))) }
     }
 
-    /// As many jobs at once as there are cores.
     pub fn per_core() -> Self {
         Self::new(available_parallelism().unwrap_or(NonZeroUsize::MIN))
     }
 
-    /// No threads at all: for simulations, where a seed decides the order of everything.
+    /// A pool without threads, for deterministic simulation.
     pub fn inline() -> Self {
         Self { slots: None }
     }
 
-    /// Does work on so many bytes, here or on a thread for it. Dropping the future gives the answer up, not the work: what
-    /// has begun ends, and gives its slot back then.
+    /// Runs `work`, inline or on a blocking thread depending on `bytes`. Dropping the future does not cancel work that
+    /// has started; its slot is released when it finishes.
     pub async fn run<T: Send + 'static>(&self, bytes: usize, work: impl FnOnce() -> T + Send + 'static) -> T {
         let slots = match &self.slots {
             Some(slots) if bytes > INLINE_BYTES_MAX => slots.clone(),
@@ -49,8 +46,8 @@ impl CodingPool {
         };
         let job = match slots.clone().try_acquire_owned() {
             Ok(slot) => begin(slot, work).await,
-            // In a task of its own: whoever asked may have turned to something else when the slot is his, as those do who read around
-            // a late drive, and would keep it from everybody.
+            // Wait in a separate task. A caller such as a hedged read may stop polling this future, and would otherwise
+            // hold the slot without using it.
             Err(_) => {
                 let waiting = tokio::spawn(async move {
                     let slot = slots.acquire_owned().await.expect("the semaphore is never closed");
@@ -63,7 +60,7 @@ impl CodingPool {
             Ok(done) => done,
             Err(error) => match error.try_into_panic() {
                 Ok(panic) => resume_unwind(panic),
-                // The runtime is shutting down, and whoever waits here goes with it.
+                // The runtime is shutting down and will drop this task.
                 Err(_) => pending().await,
             },
         }
@@ -90,7 +87,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn no_more_jobs_run_than_there_are_slots() {
+    async fn concurrency_is_limited_to_slots() {
         let pool = CodingPool::new(NonZeroUsize::new(2).unwrap());
         let (running, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
         let jobs = (0..64).map(|number| {
@@ -106,9 +103,9 @@ mod tests {
         assert!((1..=2).contains(&most.load(Ordering::SeqCst)));
     }
 
-    /// A read that is late is passed over by whoever asked for it, and may stand in line just then.
+    /// A hedged read stops polling the slow read, which may be queued for a slot.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn who_waits_and_does_not_listen_keeps_nobody_waiting() {
+    async fn unpolled_waiter_does_not_block_others() {
         let pool = CodingPool::new(NonZeroUsize::MIN);
         let (end, ended) = std::sync::mpsc::channel::<()>();
         let busy = tokio::spawn({
@@ -118,17 +115,17 @@ mod tests {
         while pool.slots.as_ref().unwrap().available_permits() > 0 {
             tokio::task::yield_now().await;
         }
-        let mut deaf = pin!(pool.run(INLINE_BYTES_MAX + 1, || "heard later"));
-        assert!(futures::poll!(deaf.as_mut()).is_pending(), "it stands in line");
+        let mut deaf = pin!(pool.run(INLINE_BYTES_MAX + 1, || "first"));
+        assert!(futures::poll!(deaf.as_mut()).is_pending(), "the job is queued");
         drop(end);
         assert!(busy.await.unwrap());
-        let next = timeout(Duration::from_secs(30), pool.run(INLINE_BYTES_MAX + 1, || "the next one"));
-        assert_eq!(next.await, Ok("the next one"));
-        assert_eq!(deaf.await, "heard later");
+        let next = timeout(Duration::from_secs(30), pool.run(INLINE_BYTES_MAX + 1, || "second"));
+        assert_eq!(next.await, Ok("second"));
+        assert_eq!(deaf.await, "first");
     }
 
     #[tokio::test]
-    async fn small_work_and_inline_pools_stay_on_the_thread() {
+    async fn small_jobs_and_inline_pool_run_on_caller_thread() {
         let here = std::thread::current().id();
         let there = || std::thread::current().id();
         assert_eq!(CodingPool::per_core().run(INLINE_BYTES_MAX, there).await, here);
@@ -138,7 +135,7 @@ mod tests {
 
     #[tokio::test]
     #[should_panic(expected = "broken invariant")]
-    async fn a_panic_of_the_work_is_a_panic_of_who_asked() {
+    async fn job_panic_propagates_to_caller() {
         CodingPool::per_core().run(INLINE_BYTES_MAX + 1, || panic!("broken invariant")).await
     }
 }

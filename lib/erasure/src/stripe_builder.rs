@@ -1,12 +1,11 @@
-//! Extents to a sealed stripe: laid out, coded, hashed. Pure; the cost is the processor's alone.
+//! Builds a stripe from extents: layout, erasure coding and checksums. No I/O.
 //!
 //! ```text
-//! push extents ---> | extents | zeros | table of contents |      cut into k chunks
-//!                   | chunk 0 | chunk 1 | ... | chunk k-1 | ---> parity ---> a head with every block's hash for each
+//! push extents ---> | extents | zeros | table of contents |      split into k chunks
+//!                   | chunk 0 | chunk 1 | ... | chunk k-1 | ---> parity ---> one header of block checksums per chunk
 //! ```
 //!
-//! Bytes are not copied on this way: a data chunk is slices of the extents' own memory, and the coder and the hasher
-//! walk along them. Only a chunk that would consist of many small slices is gathered into one piece.
+//! Data chunks are slices of the extents' own buffers. A chunk is copied only if it would consist of many small slices.
 
 use std::sync::Arc;
 
@@ -20,45 +19,39 @@ use crate::codec::encode_showing;
 use crate::pool::CodingPool;
 use crate::toc::{TRAILER_BYTES, TocEntry, TocWriter};
 
-/// A chunk in slices shorter than this on average is gathered: from there on the vector code of hashing and coding
-/// loses more at the seams than the copy costs.
+/// A chunk whose average slice is shorter than this is copied into one buffer: SIMD code loses more time at the
+/// boundaries than the copy costs.
 const SLICE_BYTES_MIN: usize = 16 * 1024;
 
-/// Where extents share a stripe its chunks are made of whole blocks, unless that would lengthen it by more than this
-/// part: extents of whole blocks then begin where blocks do, and reading one checks no block more than it has.
+/// A packed stripe is padded to whole blocks per chunk if that adds at most 1/16 to its length. Block-sized extents
+/// then stay block-aligned, and reading one verifies no extra block.
 const ROUNDING_PART_MAX: u64 = 16;
 
-/// So many bytes are sealed where they are, in half a millisecond at most. On busy cores the way to another thread and back takes as
-/// long, and a whole flush of small objects waits for it.
+/// Stripes up to this size are built inline, in at most half a millisecond. On busy cores a round trip to another
+/// thread takes as long, and a whole batch of small objects waits for it.
 const SEALED_HERE_BYTES_MAX: usize = 512 * 1024;
 
-/// An extent on its way into a stripe.
+/// An extent to be added to a stripe.
 #[derive(Debug, Clone)]
 pub struct StripeExtent {
-    /// Its name.
     pub id: ExtentId,
-    /// The bucket of its object.
     pub bucket: BucketId,
-    /// The key of its object.
     pub key: ObjectKey,
-    /// The version, where it is known: a first write learns it only with its commit.
+    /// `None` for a first write, whose version is assigned at commit.
     pub version: Option<VersionId>,
-    /// The number of the part, for a part of a multipart upload.
+    /// The part number, in a multipart upload.
     pub part: Option<u16>,
-    /// Which byte of the object, or of the part, is its first.
+    /// The extent's offset in the object or part.
     pub object_offset: u64,
-    /// Its bytes, in one or more parts.
     pub data: Vec<Bytes>,
 }
 
 impl StripeExtent {
-    /// How many bytes it has.
     pub fn length(&self) -> u64 {
         self.data.iter().map(|part| part.len() as u64).sum()
     }
 }
 
-/// Collects extents until the stripe is sealed.
 #[derive(Debug)]
 pub struct StripeBuilder {
     id: StripeId,
@@ -71,61 +64,53 @@ pub struct StripeBuilder {
     toc: TocWriter,
 }
 
-/// Where an extent lies in the data of its stripe.
+/// The range of an extent within its stripe's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SealedExtent {
-    /// Its name.
     pub id: ExtentId,
-    /// Its first byte.
     pub offset: u64,
-    /// How many bytes it has.
     pub length: u64,
 }
 
-/// A stripe that is ready to be placed. Cheap to clone.
+/// An encoded and checksummed stripe, ready to be written. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct SealedStripe {
-    /// Its name.
     pub id: StripeId,
-    /// Its geometry and lengths.
     pub shape: StripeShape,
-    /// Its chunks in the order of their positions, all under the write id that is the stripe's own name.
+    /// In position order. All use the stripe's id as their write id.
     pub chunks: Vec<ChunkRecord>,
-    /// Its extents, in the order in which they were pushed.
+    /// In the order in which they were pushed.
     pub extents: Vec<SealedExtent>,
 }
 
 impl StripeBuilder {
-    /// An empty stripe. The block size is one of those in [`cairn_core::stripe`]; `written` is for people.
+    /// `block_bytes` is one of the sizes in [`cairn_core::stripe`]. `written` is informational.
     pub fn new(id: StripeId, geometry: Geometry, block_bytes: u32, written: WallTime) -> Self {
         let (extents, parts, toc) = (Vec::new(), Vec::new(), TocWriter::default());
         Self { id, geometry, block_bytes, written, extents, parts, used: 0, toc }
     }
 
-    /// Whether the extent still fits. An empty stripe takes any extent.
+    /// Whether the extent fits. Any extent fits an empty stripe.
     pub fn takes(&self, extent: &StripeExtent) -> bool {
         let toc = (self.toc.bytes() + TocEntry::bytes_max(&extent.key)) as u64;
         self.extents.len() < STRIPE_EXTENTS_MAX && self.shape_for(self.used + extent.length() + toc).is_some()
     }
 
-    /// How many extents there are.
     pub fn len(&self) -> usize {
         self.extents.len()
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.extents.is_empty()
     }
 
-    /// How many bytes the extents have together.
     pub fn extent_bytes(&self) -> u64 {
         self.used
     }
 
-    /// Adds an extent, which must [fit](Self::takes) and be of 1 byte to the longest that an extent may have.
+    /// Adds an extent. It must [fit](Self::can_fit), and its length must be between 1 and `EXTENT_BYTES_MAX`.
     pub fn push(&mut self, extent: StripeExtent) {
-        assert!(self.takes(&extent), "whoever fills a stripe asks first whether the extent fits");
+        assert!(self.takes(&extent), "the caller checked that the extent fits");
         let length = extent.length();
         assert!((1..=EXTENT_BYTES_MAX).contains(&length), "an extent of {length} bytes");
         let StripeExtent { id, bucket, key, version, part, object_offset, data } = extent;
@@ -136,10 +121,10 @@ impl StripeBuilder {
         self.extents.push(SealedExtent { id, offset, length });
     }
 
-    /// Lays out, codes and hashes. Takes about a millisecond for four MiB: see [`Self::seal_on`].
+    /// Lays out, encodes and checksums the stripe. Takes about a millisecond per four MiB; see [`Self::build_on`].
     pub fn seal(mut self) -> SealedStripe {
         assert!(!self.is_empty(), "a stripe holds at least one extent");
-        let shape = self.shape_for(self.used + self.toc.bytes() as u64).expect("every extent was asked for");
+        let shape = self.shape_for(self.used + self.toc.bytes() as u64).expect("every extent was checked to fit");
         let zeros = shape.data_bytes() - self.used - self.toc.bytes() as u64;
         let mut tail = Vec::with_capacity(zeros as usize + self.toc.bytes());
         tail.resize(zeros as usize, 0);
@@ -157,7 +142,7 @@ impl StripeBuilder {
         SealedStripe { id: self.id, shape, chunks, extents: self.extents }
     }
 
-    /// [`Self::seal`], without stalling the tasks of this thread.
+    /// Like [`Self::build`], but uses the pool for large stripes.
     pub async fn seal_on(self, pool: &CodingPool) -> SealedStripe {
         match self.used as usize {
             ..=SEALED_HERE_BYTES_MAX => self.seal(),
@@ -179,8 +164,8 @@ impl StripeBuilder {
 }
 
 impl SealedStripe {
-    /// A chunk as another attempt at its position: the same bytes under another name. The name is in every block's
-    /// checksum (invariant 5), so this hashes them anew.
+    /// Returns a chunk under another write id. Every block checksum covers the name (invariant 5), so the data is
+    /// hashed again.
     pub fn renamed(&self, position: u8, write: WriteId) -> ChunkRecord {
         let chunk = &self.chunks[position as usize];
         if chunk.head.name().write == write {
@@ -193,7 +178,7 @@ impl SealedStripe {
     }
 }
 
-/// Cuts the data into k chunks of slices.
+/// Splits the data into k chunks without copying large slices.
 fn cut(parts: Vec<Bytes>, shape: StripeShape) -> Vec<Vec<Bytes>> {
     let chunk_bytes = shape.chunk_bytes as usize;
     let mut parts = parts.into_iter();
@@ -204,7 +189,7 @@ fn cut(parts: Vec<Bytes>, shape: StripeShape) -> Vec<Vec<Bytes>> {
             let mut wanted = chunk_bytes;
             while wanted > 0 {
                 if rest.is_empty() {
-                    rest = parts.next().expect("the tail was made as long as the data chunks need");
+                    rest = parts.next().expect("the padding fills the data chunks");
                 }
                 let piece = rest.split_to(wanted.min(rest.len()));
                 wanted -= piece.len();
@@ -213,7 +198,7 @@ fn cut(parts: Vec<Bytes>, shape: StripeShape) -> Vec<Vec<Bytes>> {
             gathered(body, chunk_bytes)
         })
         .collect();
-    assert!(rest.is_empty() && parts.next().is_none(), "the tail was made no longer than the data chunks");
+    assert!(rest.is_empty() && parts.next().is_none(), "the padding does not exceed the data chunks");
     bodies
 }
 

@@ -1,9 +1,9 @@
-//! Stripes back to bytes.
+//! Reads byte ranges from stripes.
 //!
-//! Where all is well, only the data chunks that hold the range are read, side by side, and every block is checked here,
-//! whoever stored it (invariant 2). What is missing, damaged or out of reach is decoded around, and reported to whoever
-//! repairs: see `decode`. Nobody waits long for a drive that is slow while others can give its bytes: see `gather` and `pace`.
-//! Whoever goes through a long range reads nothing twice for the sake of a lost chunk: see `ahead`.
+//! A healthy read fetches only the data chunks that hold the range, concurrently, and verifies every block here,
+//! regardless of where it was stored (invariant 2). Missing, corrupt or unreachable chunks are reconstructed and
+//! reported for repair (`degraded`). Slow drives trigger hedged reads (`hedge`, `hedge_policy`). Sequential degraded
+//! reads cache the survivors' data to avoid reading it twice (`read_ahead`).
 
 mod ahead;
 mod away;
@@ -33,45 +33,40 @@ use survey::{Noted, Survey};
 
 pub use ahead::Ahead;
 
-/// How much of a stripe's end is read in the hope that its table of contents is in there.
+/// The length of the first read of a table of contents, which is enough for most.
 const TOC_GUESS_BYTES: u64 = 4 * 1024;
 
-/// So many bytes are checked where they arrive, and decoded, while they are in the caches nearest to the core: that takes a
-/// tenth of a millisecond or two, less than the way to another core and fetching them again from there.
+/// Up to this size, data is verified and decoded inline while it is in the CPU cache. That takes 0.1 to 0.2 ms, less
+/// than moving it to another core.
 const CHECKED_HERE_BYTES_MAX: usize = 512 * 1024;
 
-/// Who wants to know of chunks that a reader had to do without.
+/// Receives reports of chunks that could not be read.
 pub trait Faults: Send + Sync + Debug {
-    /// Called at most once for each position and read, from inside the read: it must return at once.
+    /// Called at most once per position and read. Must not block.
     fn report(&self, stripe: StripeId, position: u8, drive: DriveId, error: &ChunkError);
 }
 
-/// Why a stripe could not be read.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ReadStripeError {
-    /// Fewer than k chunks gave what was asked. Where one was [not found](Self::may_have_moved), look the stripe's row up
-    /// again and repeat; otherwise the bytes are out of reach until a drive comes back, and gone if none does.
-    #[error("{stripe} cannot be read, for it takes {needed} of {positions} chunks: {}", in_words(faults))]
+    /// Fewer than k chunks were readable. If one was [not found](Self::may_have_moved), reload the stripe's row and
+    /// retry. Otherwise the data is unavailable until a drive returns.
+    #[error("cannot read {stripe}: {needed} of {positions} chunks are required: {}", in_words(faults))]
     TooFewChunks {
-        /// Which stripe.
         stripe: StripeId,
-        /// How many chunks it takes.
         needed: usize,
-        /// How many it has.
         positions: usize,
-        /// Which positions failed, and why.
         faults: Vec<PositionFault>,
     },
 }
 
 impl ReadStripeError {
-    /// Whether a chunk was not where the row said: the row may have changed since it was read.
+    /// Whether a chunk was not found, which may mean that the row has changed since it was read.
     pub fn may_have_moved(&self) -> bool {
         let Self::TooFewChunks { faults, .. } = self;
         faults.iter().any(|fault| matches!(fault.error, ChunkError::NotFound(..)))
     }
 
-    /// Whether no drive that comes back helps: so many chunks are gone from drives that answer, or damaged there.
+    /// Whether the data is lost even if all unavailable drives return, because too many chunks are missing or corrupt.
     pub fn is_final(&self) -> bool {
         let Self::TooFewChunks { needed, positions, faults, .. } = self;
         let gone =
@@ -80,23 +75,20 @@ impl ReadStripeError {
     }
 }
 
-/// Why a stripe's table of contents could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadTocError {
-    /// The bytes could not be read.
     #[error(transparent)]
     Stripe(#[from] ReadStripeError),
-    /// The bytes are there, and no table of contents.
     #[error(transparent)]
     Toc(#[from] InvalidToc),
 }
 
-/// From what a chunk is made anew.
+/// Where the data of a rebuilt chunk comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChunkSource {
-    /// From itself, and only where that fails from the others: for a drive that is being emptied.
+    /// Copy the chunk, and decode only if that fails. Used to drain a drive.
     ItselfFirst,
-    /// From the others: for a chunk that is lost.
+    /// Decode from the other chunks. Used for a lost chunk.
     Others,
 }
 
@@ -112,18 +104,17 @@ pub struct StripeReader {
 }
 
 impl StripeReader {
-    /// A reader of these drives. The pool checks and decodes what is large.
     pub fn new(drives: Arc<Drives>, pool: CodingPool, faults: Arc<dyn Faults>) -> Self {
         Self { drives, pool, faults, paces: Arc::default(), away: Arc::default(), once: false }
     }
 
-    /// The same for whoever reads everything once, and not what clients read: repair.
+    /// Returns a reader that does not pollute caches, for scans such as repair.
     pub fn once(self) -> Self {
         Self { once: true, ..self }
     }
 
-    /// A range of the stripe's data, in one or more parts. The range lies inside the stripe; what is read is held in
-    /// memory whole, and up to k times as much while it is decoded, so whoever streams asks in bounded steps.
+    /// Reads a range, which must be within the stripe. The result is held in memory, and decoding needs up to k times
+    /// as much, so streaming callers should read in bounded steps.
     pub async fn read(&self, stripe: &StripePlaces, range: Range<u64>) -> Result<Vec<Bytes>, ReadStripeError> {
         stripe.check();
         let mut runs = stripe.shape.runs(range);
@@ -136,7 +127,7 @@ impl StripeReader {
                 return Box::pin(self.gather(stripe, vec![first], None)).await;
             }
             let mut fetching = pin!(self.fetch(stripe, first.position, first.range.clone()));
-            // What the kernel remembers is here at once, and costs no look at a clock.
+            // A page cache hit completes immediately and needs no timer.
             return match futures::poll!(fetching.as_mut()) {
                 Poll::Ready(Ok(bytes)) => Ok(vec![bytes]),
                 // Boxed, so that the future of a healthy read stays small.
@@ -151,7 +142,6 @@ impl StripeReader {
         Box::pin(self.gather(stripe, runs, None)).await
     }
 
-    /// The stripe's table of contents.
     pub async fn read_toc(&self, stripe: &StripePlaces) -> Result<Vec<TocEntry>, ReadTocError> {
         let end = stripe.shape.data_bytes();
         let tail = self.read(stripe, end.saturating_sub(TOC_GUESS_BYTES)..end).await?;
@@ -164,8 +154,8 @@ impl StripeReader {
         }
     }
 
-    /// Makes the chunk at a position anew under a new write id, ready to be put on another drive. Every byte it is made
-    /// of was checked. Takes memory for k+1 chunks.
+    /// Rebuilds a chunk from verified data under a new write id, ready to be stored on another drive. Uses memory for
+    /// k+1 chunks.
     pub async fn chunk_anew(
         &self,
         stripe: &StripePlaces,
@@ -199,11 +189,11 @@ impl StripeReader {
                 Err(error) => self.note(stripe, &mut survey, position, error),
             }
         }
-        let mut made = self.columns(stripe, &mut survey, columns, &[position]).await?;
-        Ok(made.pop().expect("one was asked for"))
+        let mut made = self.decode_columns(stripe, &mut survey, columns, &[position]).await?;
+        Ok(made.pop().expect("one position was requested"))
     }
 
-    /// A run of one chunk, every block of it checked.
+    /// Reads and verifies a range of one chunk.
     async fn fetch(&self, stripe: &StripePlaces, position: u8, range: Range<u32>) -> Result<Bytes, ChunkError> {
         let (chunk, drive) = (stripe.chunk(position), stripe.positions[position as usize].drive);
         let wanted = range.len();
@@ -215,7 +205,7 @@ impl StripeReader {
             && head.length() == shape.chunk_bytes
             && head.block_bytes() == shape.block_bytes;
         if !fits {
-            return Err(ChunkError::Damaged { chunk, drive, what: format!("{head:?} is not the row's {shape:?}") });
+            return Err(ChunkError::Damaged { chunk, drive, what: format!("header ({head:?}) does not match the stripe's row ({shape:?})") });
         }
         let checked = match wanted {
             ..=CHECKED_HERE_BYTES_MAX => slice.verified(&chunk),

@@ -1,13 +1,12 @@
-//! Sealed stripes onto drives.
+//! Writes encoded stripes to drives.
 //!
-//! All k+m chunks are put at once, each acknowledged by its drive when it is durable, and the write is done when all of
-//! them are: what the metadata is going to name is synced before it is named (invariant 4), and a write made while
-//! drives are down keeps all its parity (invariant 9). A drive that does not take its chunk is replaced by the ring's
-//! next, under a new write id for that position, because the first attempt may have left something behind (invariant 5).
-//! So is one that [keeps the others waiting](Placement::patience): see `stragglers`.
+//! All k+m chunks are written concurrently, and the write completes when all are durable. Data is thus synced before
+//! the metadata refers to it (invariant 4), and a write keeps its full parity while drives are down (invariant 9). A
+//! drive that fails or [times out](WriteState::put_timeout) is replaced by the next one on the ring. The replacement
+//! uses a new write id, because the first attempt may have left a chunk behind (invariant 5).
 //!
-//! Every name under which something may have been left is handed back, so that the caller can condemn what it does not
-//! commit (invariant 7). A write whose future is dropped hands nothing back; the census finds what it left.
+//! The caller receives every name under which a chunk may exist, and condemns those that it does not commit (invariant
+//! 7). If the future is dropped, the reconciliation scan finds the orphans.
 
 mod stragglers;
 
@@ -29,20 +28,20 @@ use crate::stripe_places::{ChunkPlace, PositionFault, StripePlaces, in_words};
 
 pub use stragglers::Stragglers;
 
-/// A drive is left behind when it has taken so many times as long as the others, and [`PATIENCE_MIN`]. That may cost a stripe its
-/// width, so it is for drives that are ill, not for one that begins a segment or has a queue.
+/// A put is abandoned after this multiple of the slowest completed put, and no sooner than [`PUT_TIMEOUT_MIN`]. That
+/// can force a narrower stripe, so the limit should catch failing drives, not one that is opening a segment or has a
+/// queue.
 const PATIENCE_TIMES: u32 = 8;
 const PATIENCE_MIN: Duration = Duration::from_secs(3);
 
-/// How long drives are waited for that a write cannot do without. As long as most clients wait.
+/// The timeout for a drive that cannot be replaced. It matches the timeout of most clients.
 const PATIENCE_MAX: Duration = Duration::from_secs(60);
 
-/// Where a write may go.
+/// The drives that a write may use.
 #[derive(Clone, Copy)]
 pub struct Targets<'a> {
-    /// The drives and their weights.
     pub ring: &'a Ring,
-    /// Which of them may be written to now: active in the log, and neither suspect nor full as far as is known.
+    /// Whether a drive is active in the log and not known to be suspect or full.
     pub usable: &'a (dyn Fn(DriveId) -> bool + Sync),
 }
 
@@ -52,49 +51,41 @@ impl fmt::Debug for Targets<'_> {
     }
 }
 
-/// A chunk that may lie on a drive.
+/// A chunk that may exist on a drive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Attempt {
-    /// Where.
     pub drive: DriveId,
-    /// Under which name.
     pub chunk: ChunkName,
 }
 
 /// A stripe whose chunks are all durable.
 #[derive(Debug, Clone)]
 pub struct WrittenStripe {
-    /// The stripe and where its chunks are: what the metadata is to name.
+    /// The placement to record in the metadata.
     pub places: StripePlaces,
-    /// What else may have been left on drives on the way. To be condemned.
+    /// Chunks that failed attempts may have left. The caller must condemn them.
     pub orphans: Vec<Attempt>,
-    /// What made the write go elsewhere than the ring first said. The write is as good as any; the drives want a look.
+    /// Faults that redirected chunks to other drives. They do not affect the stripe's redundancy.
     pub faults: Vec<PositionFault>,
 }
 
-/// Why a stripe could not be written.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteStripeError {
-    /// Fewer drives took a chunk than the stripe has positions. Build the stripe again with the geometry that
-    /// [fits](cairn_core::Geometry::fit) the drives that are left, or refuse the write where none does. Either way
-    /// condemn the attempts.
-    #[error("{stripe} wants {wanted} drives and {usable} can be used: {}", in_words(faults))]
+    /// Too few drives accepted a chunk. Rebuild the stripe with a geometry that [fits](cairn_core::Geometry::fit) the
+    /// remaining drives, or reject the write if none does. In both cases, condemn the attempts.
+    #[error("{stripe} requires {wanted} drives, but only {usable} are usable: {}", in_words(faults))]
     TooFewDrives {
-        /// Which stripe.
         stripe: StripeId,
-        /// How many positions it has.
         wanted: usize,
-        /// How many drives are left: usable, and not failed during this write.
+        /// Drives that are usable and did not fail during this write.
         usable: usize,
-        /// What may have been left on drives, successful puts included.
+        /// All chunks that may exist, including successful puts.
         attempts: Vec<Attempt>,
-        /// Which drives failed, and why.
         faults: Vec<PositionFault>,
     },
 }
 
 impl WriteStripeError {
-    /// Whether drives refused chunks because they are full.
     pub fn is_full(&self) -> bool {
         let Self::TooFewDrives { faults, .. } = self;
         faults.iter().any(|fault| matches!(fault.error, ChunkError::Full(_)))
@@ -107,34 +98,34 @@ pub struct StripeWriter {
     drives: Arc<Drives>,
     pool: CodingPool,
     stragglers: Arc<Stragglers>,
-    /// Whether a stripe that finds too few drives is built again for fewer.
+    /// Whether the caller can retry with a narrower geometry.
     may_narrow: bool,
 }
 
-/// A put under way. It may outlive its write.
+/// A put in progress. It may outlive its write.
 type Putting = BoxFuture<'static, (Put, Result<(), ChunkError>)>;
 
-/// One position on its way to one drive.
+/// The target of one position.
 #[derive(Clone, Copy)]
 struct Put {
     position: u8,
     place: ChunkPlace,
 }
 
-/// One write of some positions of a stripe: what was decided, and what has come of it.
+/// The state of one stripe write.
 struct Placement<'a> {
     writer: &'a StripeWriter,
     sealed: &'a SealedStripe,
     targets: Targets<'a>,
     fresh: &'a mut (dyn FnMut() -> WriteId + Send),
-    /// Where each position lies or is on its way to.
+    /// The current target of each position.
     places: Vec<Option<ChunkPlace>>,
-    /// Drives that failed this write. Not asked again.
+    /// Drives that failed during this write and are not tried again.
     failed: BTreeSet<DriveId>,
     waiting: Vec<Put>,
-    /// Each with when it began.
+    /// Puts in progress, with their start times.
     under_way: Vec<(Put, Instant)>,
-    /// How long the slowest drive took that has stored its chunk.
+    /// The duration of the slowest successful put.
     slowest: Option<Duration>,
     attempts: BTreeSet<Attempt>,
     faults: Vec<PositionFault>,
@@ -142,24 +133,23 @@ struct Placement<'a> {
 }
 
 impl StripeWriter {
-    /// A writer to these drives. The pool hashes chunks that have to be renamed.
+    /// The pool is used to rehash chunks for new attempts.
     pub fn new(drives: Arc<Drives>, pool: CodingPool) -> Self {
         Self { drives, pool, stragglers: Arc::default(), may_narrow: true }
     }
 
-    /// The same for whoever has no use for a narrower stripe: a drive is left behind only where another can take its place.
+    /// Returns a writer for callers that cannot use a narrower stripe. It abandons a slow drive early only if a spare
+    /// exists.
     pub fn insisting(&self) -> Self {
         Self { may_narrow: false, ..self.clone() }
     }
 
-    /// The drives that its writes have gone on without, for whoever says where the next ones may go.
     pub fn stragglers(&self) -> &Stragglers {
         &self.stragglers
     }
 
-    /// Writes all chunks of a stripe, on the ring's first choice of drives as far as they take them. The stripe's own
-    /// write id names the first attempt at each position; `fresh` gives one for each further attempt, never the same
-    /// twice.
+    /// Writes all chunks, starting with the drives that the ring chooses. First attempts use the stripe's id;
+    /// `next_write_id` must return a unique id for each further attempt.
     pub async fn write(
         &self,
         sealed: &SealedStripe,
@@ -178,7 +168,7 @@ impl StripeWriter {
         self.carry_out(placement).await
     }
 
-    /// Puts one chunk on one drive, which is waited for like one that a stripe cannot do without.
+    /// Writes one chunk to a given drive, with the maximum timeout.
     pub async fn write_one(&self, drive: DriveId, chunk: ChunkRecord) -> Result<(), ChunkError> {
         let (store, &ChunkName { position, write, .. }) = (self.drives.get(drive)?, chunk.head.name());
         let put = Put { position, place: ChunkPlace { drive, write } };
@@ -193,7 +183,7 @@ impl StripeWriter {
 
     async fn carry_out(&self, mut placement: Placement<'_>) -> Result<WrittenStripe, WriteStripeError> {
         let mut puts = FuturesUnordered::new();
-        // When the newest put began, and when it is next asked whether to wait on.
+        // When the latest put started, and how long after that the timeout is checked next.
         let (mut began, mut look) = (Instant::now(), PATIENCE_MIN);
         loop {
             while let Some(put) = placement.waiting.pop() {
@@ -204,11 +194,11 @@ impl StripeWriter {
                         puts.push(self.put(store, placement.sealed, put));
                         (began, look) = (Instant::now(), PATIENCE_MIN);
                     }
-                    // Not reached, so nothing can have been left there.
+                    // The drive was not contacted, so there is no orphan.
                     Err(error) => placement.on_failed(put, error),
                 }
             }
-            // Once drives are too few the others are still waited for: the next attempt is to know all that fail.
+            // Even if too few drives remain, wait for the other puts, so that the retry knows all failing drives.
             match timeout_at(began + look, puts.next()).await {
                 Ok(None) => return placement.finish(),
                 Ok(Some((put, answer))) => placement.on_answer(put, answer),
@@ -218,7 +208,7 @@ impl StripeWriter {
         }
     }
 
-    /// Goes on without the puts that are under way. What they store is an orphan, whenever that is.
+    /// Abandons the puts in flight. Any chunk that they store later is an orphan.
     fn leave_behind(&self, placement: &mut Placement<'_>, puts: FuturesUnordered<Putting>, waited: Duration) {
         for (put, _) in std::mem::take(&mut placement.under_way) {
             placement.on_failed(put, self.late(put.place.drive, waited));
@@ -226,10 +216,10 @@ impl StripeWriter {
         self.hear_out(puts);
     }
 
-    /// The drive owes an answer from now on.
+    /// Marks the drive as a straggler and returns the timeout error.
     fn late(&self, drive: DriveId, waited: Duration) -> ChunkError {
         self.stragglers.left_behind(drive);
-        ChunkError::Unavailable(drive, format!("it has not stored a chunk within {} s", waited.as_secs()).into())
+        ChunkError::Unavailable(drive, format!("chunk write timed out after {} s", waited.as_secs()).into())
     }
 
     fn hear_out(&self, mut puts: FuturesUnordered<Putting>) {
@@ -310,7 +300,8 @@ impl<'a> Placement<'a> {
         }
     }
 
-    /// How long the puts under way may take. Where all drives are slow none is late, and a slow drive is better than a refusal.
+    /// The timeout for the puts in flight. It is the maximum if most drives are slow, or if abandoning the slow ones
+    /// would fail the write.
     fn patience(&self) -> Duration {
         let (geometry, owing) = (self.sealed.shape.geometry, self.writer.stragglers.owing());
         let Some(slowest) = self.slowest.filter(|_| self.under_way.len() <= geometry.m()) else { return PATIENCE_MAX };
@@ -326,7 +317,7 @@ impl<'a> Placement<'a> {
 
     fn on_answer(&mut self, put: Put, answer: Result<(), ChunkError>) {
         let at = self.under_way.iter().position(|(other, _)| other.position == put.position);
-        let (_, began) = self.under_way.remove(at.expect("what is answered was under way"));
+        let (_, began) = self.under_way.remove(at.expect("a completed put was in flight"));
         match answer {
             Ok(()) => self.slowest = self.slowest.max(Some(began.elapsed())),
             Err(error) => self.on_failed(put, error),
@@ -337,7 +328,7 @@ impl<'a> Placement<'a> {
         let Put { position, place } = put;
         // A full drive is logged by its own node, with its path and not once for each write.
         if !matches!(error, ChunkError::Full(_)) {
-            tracing::warn!(stripe = %self.sealed.id, position, drive = %place.drive, %error, "a chunk goes to another drive");
+            tracing::warn!(stripe = %self.sealed.id, position, drive = %place.drive, %error, "chunk write to drive failed");
         }
         self.faults.push(PositionFault { position, drive: place.drive, error });
         self.failed.insert(place.drive);
@@ -356,13 +347,13 @@ impl<'a> Placement<'a> {
             });
         }
         let positions: Vec<ChunkPlace> =
-            places.into_iter().map(|place| place.expect("every position was put or drives were too few")).collect();
+            places.into_iter().map(|place| place.expect("every position has a location")).collect();
         let drives: BTreeSet<DriveId> = positions.iter().map(|place| place.drive).collect();
         assert_eq!(drives.len(), positions.len(), "a stripe's chunks are on distinct drives");
         let places = StripePlaces { id: sealed.id, shape: sealed.shape, positions };
         for (place, position) in places.positions.iter().zip(0..) {
             let kept = attempts.remove(&Attempt { drive: place.drive, chunk: places.chunk(position) });
-            assert!(kept, "what is named was put");
+            assert!(kept, "every placed chunk was attempted");
         }
         Ok(WrittenStripe { places, orphans: attempts.into_iter().collect(), faults })
     }

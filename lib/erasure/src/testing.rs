@@ -1,7 +1,7 @@
-//! Drives in memory that fail on demand, for tests here and in other rooms. Never part of a running system.
+//! In-memory drives with fault injection, for the tests of this and other crates.
 //!
-//! [`MemoryDrive`] keeps the contract of [`ChunkStore`](cairn_core::ChunkStore), but for durability. [`MemoryDrives`] is
-//! a set of them with a ring, as one machine has. [`FaultLog`] remembers what readers reported.
+//! [`MemoryDrive`] implements [`ChunkStore`](cairn_core::ChunkStore) without durability. [`MemoryDrives`] is a set of
+//! them with a placement ring. [`FaultLog`] records the faults that readers report.
 
 mod memory_drive;
 
@@ -15,20 +15,19 @@ pub use memory_drive::{DriveFault, MemoryDrive};
 
 use crate::stripe_reader::Faults;
 
-/// A machine's worth of drives in memory.
+/// The drives of one node.
 #[derive(Debug)]
 pub struct MemoryDrives {
-    /// As readers and writers take them.
     pub drives: Arc<Drives>,
-    /// Each drive, to make it fail.
+    /// The concrete drives, for injecting faults.
     pub each: Vec<Arc<MemoryDrive>>,
-    /// All of them, of equal weight on one node.
+    /// All drives, with equal weight.
     pub ring: Ring,
     next_write: AtomicU64,
 }
 
 impl MemoryDrives {
-    /// So many drives, with ids from 1 on.
+    /// Creates drives with ids starting at 1.
     pub fn new(count: usize) -> Self {
         let each: Vec<_> = (1..=count as u64).map(|id| MemoryDrive::new(DriveId(id))).collect();
         let ring = Ring::new(each.iter().map(|drive| RingDrive {
@@ -41,25 +40,23 @@ impl MemoryDrives {
         Self { drives, each, ring, next_write: AtomicU64::new(1) }
     }
 
-    /// One of the drives, by its id.
     pub fn drive(&self, id: DriveId) -> &Arc<MemoryDrive> {
-        self.each.iter().find(|drive| drive.drive() == id).expect("a test asks for drives that it made")
+        self.each.iter().find(|drive| drive.drive() == id).expect("the drive exists")
     }
 
-    /// A write id that was not used before.
+    /// Returns an unused write id.
     pub fn fresh(&self) -> WriteId {
         WriteId { session: SessionId(1), counter: self.next_write.fetch_add(1, Ordering::Relaxed) }
     }
 }
 
-/// Remembers what was reported.
 #[derive(Debug, Default)]
 pub struct FaultLog {
     reports: Mutex<Vec<(StripeId, u8, DriveId, ChunkError)>>,
 }
 
 impl FaultLog {
-    /// What was reported since the last call.
+    /// Returns and clears the reports.
     pub fn take(&self) -> Vec<(StripeId, u8, DriveId, ChunkError)> {
         std::mem::take(&mut *self.reports.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -72,7 +69,7 @@ impl Faults for FaultLog {
     }
 }
 
-/// So many bytes that look random and that the seed decides.
+/// Deterministic pseudo-random bytes.
 pub fn bytes_of(seed: u64, length: usize) -> Bytes {
     let mut bytes = vec![0; length];
     blake3::Hasher::new().update(&seed.to_be_bytes()).finalize_xof().fill(&mut bytes);

@@ -1,13 +1,13 @@
-//! A stripe's table of contents: which bytes of which object each range is, so that one day the metadata can be rebuilt
-//! from drives alone.
+//! A stripe's table of contents, which maps ranges to objects so that the metadata could be rebuilt from the drives
+//! alone.
 //!
-//! It stands at the very end of the data bytes, coded and placed with them, and is found by arithmetic:
+//! It is stored at the end of the stripe's data and erasure-coded with it:
 //!
 //! ```text
 //! data bytes   | extents ... | zeros | entries | trailer (64 bytes) |
 //! ```
 //!
-//! While the metadata stands only re-encoding reads it. The layout is in `docs/formats/stripe.md`.
+//! In normal operation only re-encoding reads it. The layout is in `docs/formats/stripe.md`.
 
 use std::ops::Range;
 
@@ -16,84 +16,74 @@ use cairn_core::units::{EXTENT_BYTES_MAX, OBJECT_KEY_BYTES_MAX, STRIPE_EXTENTS_M
 use cairn_core::{BucketId, ExtentId, ObjectKey, StripeId, VersionId};
 use minicbor::{Decode, Encode};
 
-/// The version that is written.
 pub const TOC_VERSION: u8 = 1;
 
-/// The length of the trailer.
 pub const TRAILER_BYTES: usize = 64;
 
 const MAGIC: [u8; 8] = *b"cairntoc";
 
-/// Where the trailer's checksum begins. It covers the entries and the trailer up to here.
+/// The offset of the trailer's checksum, which covers the entries and the preceding trailer bytes.
 const CHECKSUM_AT: usize = TRAILER_BYTES - CHECKSUM_BYTES;
 const CHECKSUM_BYTES: usize = 16;
 
-/// More than an entry takes beside its key: the widest form of each field.
+/// An upper bound on an entry's encoded size, excluding the key.
 const ENTRY_FIXED_BYTES_MAX: usize = 96;
 
-/// More than any table's entries take.
+/// An upper bound on the size of all entries.
 const ENTRIES_BYTES_MAX: usize = STRIPE_EXTENTS_MAX * (ENTRY_FIXED_BYTES_MAX + OBJECT_KEY_BYTES_MAX);
 
-/// One extent of the stripe, and whose bytes it is.
+/// An extent and the object for which it was written.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct TocEntry {
-    /// Its name.
     #[n(0)]
     pub extent: ExtentId,
-    /// The bucket for which it was written.
     #[n(1)]
     pub bucket: BucketId,
-    /// The key for which it was written.
     #[n(2)]
     pub key: ObjectKey,
-    /// The version whose bytes it is, where that was known when the stripe was made: a first write learns it only with
-    /// its commit.
+    /// `None` for a first write, whose version is assigned at commit.
     #[n(3)]
     pub version: Option<VersionId>,
-    /// The number of the part, for a part of a multipart upload.
+    /// The part number, in a multipart upload.
     #[n(4)]
     pub part: Option<u16>,
-    /// Which byte of the object, or of the part, is its first.
+    /// The extent's offset in the object or part.
     #[n(5)]
     pub object_offset: u64,
-    /// Which byte of the stripe's data is its first.
+    /// The extent's offset in the stripe's data.
     #[n(6)]
     pub offset: u64,
-    /// How many bytes it has.
     #[n(7)]
     pub length: u64,
 }
 
 impl TocEntry {
-    /// At most so many bytes are taken by an entry for such a key.
+    /// An upper bound on the encoded size of an entry with this key.
     pub(crate) fn bytes_max(key: &ObjectKey) -> usize {
         ENTRY_FIXED_BYTES_MAX + key.as_str().len()
     }
 }
 
-/// Bytes that are not this stripe's table of contents.
+/// A table of contents that cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToc {
-    /// There is more of it: call again with so many bytes from the end of the data.
+    /// The input is too short. Retry with the last `bytes` bytes of the stripe's data.
     #[error("the table of contents takes the last {bytes} bytes of the stripe's data")]
     Longer {
-        /// How many bytes are needed, trailer included.
         bytes: usize,
     },
-    /// Written by a later release. Nothing is wrong with the stripe: start that release.
-    #[error("table of contents of version {found}, this release knows up to {TOC_VERSION}")]
+    /// Written by a newer release. The stripe is not damaged.
+    #[error("table of contents has version {found}, but this release supports up to {TOC_VERSION}; run a newer release")]
     Newer {
-        /// The version that stands there.
         found: u8,
     },
-    /// Not a table of contents, or not that of this stripe. The data's own checksums are the chunks'; where those fit,
-    /// this was never one: report it.
-    #[error("not this stripe's table of contents: {0}")]
+    /// The data is not this stripe's table of contents. If the chunk checksums matched, it was written incorrectly.
+    #[error("malformed table of contents: {0}")]
     Malformed(&'static str),
 }
 
-/// The entries in their binary form, as they are collected.
+/// Accumulates encoded entries.
 #[derive(Debug, Default)]
 pub(crate) struct TocWriter {
     entries: Vec<u8>,
@@ -109,12 +99,12 @@ impl TocWriter {
         self.count += 1;
     }
 
-    /// What the finished table takes.
+    /// The size of the finished table.
     pub(crate) fn bytes(&self) -> usize {
         self.entries.len() + TRAILER_BYTES
     }
 
-    /// Writes entries and trailer behind what `out` has.
+    /// Appends the entries and the trailer to `out`.
     pub(crate) fn finish(&self, stripe: StripeId, out: &mut Vec<u8>) {
         let mut trailer = [0; TRAILER_BYTES];
         trailer[..8].copy_from_slice(&MAGIC);
@@ -129,24 +119,24 @@ impl TocWriter {
     }
 }
 
-/// Reads a table of contents. `tail` is the end of the stripe's data, trailer included: some KiB are enough for most, and
-/// [`InvalidToc::Longer`] says how many for this one.
+/// Decodes the table from `tail`, the end of the stripe's data. A few KiB usually suffice; otherwise
+/// [`InvalidToc::Truncated`] gives the required length.
 pub fn read_toc(stripe: StripeId, tail: &[u8]) -> Result<Vec<TocEntry>, InvalidToc> {
     let Some((before, trailer)) = tail.split_last_chunk::<TRAILER_BYTES>() else {
         return Err(InvalidToc::Longer { bytes: TRAILER_BYTES });
     };
     if trailer[..8] != MAGIC {
-        return Err(InvalidToc::Malformed("no magic"));
+        return Err(InvalidToc::Malformed("bad magic"));
     }
     match trailer[8] {
-        0 => return Err(InvalidToc::Malformed("no version")),
+        0 => return Err(InvalidToc::Malformed("invalid version")),
         TOC_VERSION => {}
         found => return Err(InvalidToc::Newer { found }),
     }
     let u32_at = |at: usize| u32::from_be_bytes([trailer[at], trailer[at + 1], trailer[at + 2], trailer[at + 3]]);
     let (count, length) = (u32_at(12) as usize, u32_at(16) as usize);
     if count > STRIPE_EXTENTS_MAX || length > ENTRIES_BYTES_MAX {
-        return Err(InvalidToc::Malformed("more entries than a stripe has"));
+        return Err(InvalidToc::Malformed("too many entries"));
     }
     if before.len() < length {
         return Err(InvalidToc::Longer { bytes: length + TRAILER_BYTES });
@@ -156,9 +146,9 @@ pub fn read_toc(stripe: StripeId, tail: &[u8]) -> Result<Vec<TocEntry>, InvalidT
         return Err(InvalidToc::Malformed("checksum"));
     }
     if trailer[24..40] != stripe.0.to_bytes() {
-        return Err(InvalidToc::Malformed("of another stripe"));
+        return Err(InvalidToc::Malformed("wrong stripe id"));
     }
-    // What follows was written so, for the checksum fits; it is read with as little trust all the same.
+    // The checksum matches, but the entries are validated anyway.
     let mut decoder = minicbor::Decoder::new(entries);
     let mut read: Vec<TocEntry> = Vec::with_capacity(count);
     let mut used: Range<u64> = 0..0;
@@ -167,17 +157,16 @@ pub fn read_toc(stripe: StripeId, tail: &[u8]) -> Result<Vec<TocEntry>, InvalidT
         if entry.offset < used.end || entry.length > EXTENT_BYTES_MAX {
             return Err(InvalidToc::Malformed("extents that overlap or are too long"));
         }
-        let end = entry.offset.checked_add(entry.length).ok_or(InvalidToc::Malformed("extent without end"))?;
+        let end = entry.offset.checked_add(entry.length).ok_or(InvalidToc::Malformed("extent end overflows"))?;
         used = entry.offset..end;
         read.push(entry);
     }
     if decoder.position() != entries.len() {
-        return Err(InvalidToc::Malformed("bytes behind the last entry"));
+        return Err(InvalidToc::Malformed("trailing bytes after the last entry"));
     }
     Ok(read)
 }
 
-/// Reads a table of contents from bytes that lie in parts.
 pub(crate) fn read_toc_parts(stripe: StripeId, tail: &[Bytes]) -> Result<Vec<TocEntry>, InvalidToc> {
     match tail {
         [whole] => read_toc(stripe, whole),

@@ -1,6 +1,6 @@
-//! What an append costs beside the bare write and sync that it cannot do without, and what gathering saves.
+//! Benchmarks of appends and group commit, compared with raw writes and syncs.
 //!
-//! `cargo bench -p cairn-journal --bench append`; writes below the target directory, on the disk that is measured.
+//! Run `cargo bench -p cairn-journal --bench append`. It measures the disk that holds the target directory.
 
 use std::hint::black_box;
 use std::path::Path;
@@ -18,14 +18,14 @@ use cairn_journal::{
 };
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
-/// As in the server.
+/// The server's allocator.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 
-/// Believes everything: nothing happens to these journals.
+/// Accepts every record.
 struct Nobody;
 
 impl Owner for Nobody {
@@ -45,7 +45,7 @@ fn journal(dir: &Path) -> Journal {
     Journal::open(RealFiles::shared(), dir, options, &mut Nobody).expect("a journal opens").0
 }
 
-/// A record of bytes that were there before: what making them costs is not the journal's.
+/// Uses a static body, so that creating it is not measured.
 fn record(body_bytes: usize) -> Append {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     static BODY: [u8; 4 * MIB] = [42; 4 * MIB];
@@ -53,14 +53,14 @@ fn record(body_bytes: usize) -> Append {
     Append::new(name, Bytes::from_static(&[7; 64]), vec![Bytes::from_static(&BODY[..body_bytes])])
 }
 
-/// Appends and forgets, so that the disk does not fill.
+/// Appends and removes old segments, so that the disk does not fill up.
 fn append(journal: &mut Journal, records: Vec<Append>) {
-    let places = journal.append_group(records).expect("the disk has room");
+    let places = journal.append_group(records).expect("the disk has free space");
     let last = places.last().expect("there is at least one record").segment;
     journal.remove_segments_below(last).expect("segments can be removed");
 }
 
-/// Write and sync into a preallocated file, block after block: the floor under every append.
+/// The baseline: sequential writes and syncs to a preallocated file.
 struct Bare {
     file: Arc<dyn File>,
     at: u64,
@@ -71,7 +71,7 @@ impl Bare {
 
     fn new(dir: &Path) -> Self {
         let file = RealFiles.create(&dir.join("bare")).expect("a file can be made");
-        file.allocate(Self::LENGTH).expect("the disk has room");
+        file.allocate(Self::LENGTH).expect("the disk has free space");
         file.sync_data().expect("the disk syncs");
         Self { file, at: 0 }
     }
@@ -80,28 +80,28 @@ impl Bare {
         self.write_in_a_row(PLAIN, bytes, 1);
     }
 
-    /// Many times the same, one after the other, with one sync at the end.
+    /// Writes the bytes `times` times and syncs once.
     fn write_in_a_row(&mut self, way: Way, bytes: &Bytes, times: u64) {
         let length = (bytes.len() as u64).next_multiple_of(4096);
         if self.at + times * length > Self::LENGTH {
             self.file.punch(0, Self::LENGTH).expect("the file can be punched");
-            self.file.allocate(Self::LENGTH).expect("the disk has room");
+            self.file.allocate(Self::LENGTH).expect("the disk has free space");
             self.at = 0;
         }
         for _ in 0..times {
-            way(&*self.file, std::slice::from_ref(bytes), self.at).expect("the disk takes it");
+            way(&*self.file, std::slice::from_ref(bytes), self.at).expect("the write succeeds");
             self.at += length;
         }
         self.file.sync_data().expect("the disk syncs");
     }
 }
 
-/// How bare bytes are written: as any program does, or past the page cache from a huge page, as the journal writes its long groups.
+/// Buffered I/O, or direct I/O from a huge page as the journal uses for large groups.
 type Way = fn(&dyn File, &[Bytes], u64) -> std::io::Result<()>;
 const PLAIN: Way = |file, parts, at| file.write_all_vectored_at(parts, at);
 const DIRECT: Way = |file, parts, at| file.write_all_vectored_at_device(parts, at);
 
-/// The same three by turns, so that a neighbour's load falls on all of them alike; the least and the middle of each.
+/// Interleaves three variants, so that background load affects them equally. Prints the minimum and median of each.
 fn by_turns(_: &mut Criterion) {
     const TURNS: usize = 300;
     let dir = directory();
@@ -120,12 +120,12 @@ fn by_turns(_: &mut Criterion) {
         time(0, &mut || bare.write(&block));
         time(1, &mut || append(&mut sync_core, vec![record(KIB)]));
         time(2, &mut || {
-            black_box(runtime.block_on(handle.append(record(KIB))).expect("the disk takes it"));
+            black_box(runtime.block_on(handle.append(record(KIB))).expect("the write succeeds"));
         });
     }
     for (name, mut times) in ["bare write and sync", "journal", "handle"].into_iter().zip(times) {
         times.sort_unstable();
-        println!("1 KiB by turns, {name}: least {:?}, median {:?}", times[0], times[TURNS / 2]);
+        println!("1 KiB interleaved, {name}: min {:?}, median {:?}", times[0], times[TURNS / 2]);
     }
 }
 
@@ -174,19 +174,18 @@ fn crowd(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// How often each side of a ratio has its turn.
+/// The number of rounds for each side of a comparison.
 const TURNS: usize = 9;
 
-/// How a ratio is meant.
 #[derive(Clone, Copy)]
 enum Ratio {
-    /// How many times as fast as the floor.
+    /// Baseline time divided by measured time.
     Speed,
-    /// How many times as long as the floor.
+    /// Measured time divided by baseline time.
     Time,
 }
 
-/// Ours and its floor by turns, so that a neighbour's load falls on both alike; the middle of each, and their ratio.
+/// Interleaves a variant and its baseline, and prints their medians and ratio.
 fn against<'a>(what: &str, aim: &str, ratio: Ratio, ours: &'a mut dyn FnMut(), floor: &'a mut dyn FnMut()) {
     let mut times = [const { Vec::new() }; 2];
     for _ in 0..TURNS {
@@ -205,14 +204,14 @@ fn against<'a>(what: &str, aim: &str, ratio: Ratio, ours: &'a mut dyn FnMut(), f
     println!("{what}: {:.2} ms against {:.2} ms, {ratio:.2} times {word} (aim: {aim})", ours * 1e3, floor * 1e3);
 }
 
-/// What the aims are about, each against its floor in one run.
+/// Compares each performance target with its baseline.
 fn ratios(_: &mut Criterion) {
     let dir = directory();
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime starts");
     let handle = start(&dir.path().join("handle"));
     let mut one_each = journal(&dir.path().join("one-each"));
     let mut bare = Bare::new(dir.path());
-    // So many writers, each of which brings its next record when the last one was answered.
+    // Closed-loop writers: each appends its next record when the previous one is acknowledged.
     let gathered = |each: usize, writers: usize, rounds: usize| {
         runtime.block_on(async {
             let mut appends = tokio::task::JoinSet::new();
@@ -245,7 +244,7 @@ fn ratios(_: &mut Criterion) {
         &mut || gathered(KIB, 64, 4),
         &mut || (0..256).for_each(|_| bare.write(&kibibyte)),
     );
-    // What 64 of them take together, into new blocks as theirs are: no journal could be faster.
+    // A raw write of the size of one group of 64 records, into new blocks: the upper bound for any journal.
     let group = Bytes::from(vec![42; 92 * KIB]);
     against(
         "the same, and as many bytes written bare, one sync for each time",
@@ -273,8 +272,8 @@ fn ratios(_: &mut Criterion) {
         &mut || (0..50).for_each(|_| bare.write(&kibibyte)),
     );
     let mebibyte = Bytes::from(vec![42; MIB]);
-    for (how, way) in [("plainly", PLAIN), ("past the page cache", DIRECT)] {
-        // Records lie in whole blocks: the first fill four with what the engine adds, the others begin a fifth.
+    for (how, way) in [("plainly", PLAIN), ("with direct I/O", DIRECT)] {
+        // Records occupy whole blocks. Including overhead, the first size fills four and the second needs a fifth.
         for (what, each) in
             [("records that take 16 KiB", 16 * KIB - 256), ("bodies of 16 KiB, which take 20", 16 * KIB)]
         {
@@ -303,7 +302,7 @@ fn ratios(_: &mut Criterion) {
     }
 }
 
-/// A sealed segment of chunks as 64 small PUTs make them, deleted in their order.
+/// Deletes, in order, the chunks of a sealed segment, each of the size that 64 small PUTs produce.
 fn deleting(_: &mut Criterion) {
     let filled = |_| {
         let dir = directory();
@@ -311,10 +310,10 @@ fn deleting(_: &mut Criterion) {
         let written = (0..256u32).map(|number| {
             let name = RecordName::new(&number.to_be_bytes());
             let chunk = Append::new(name, Bytes::new(), vec![Bytes::from_static(&[42; 64 * KIB])]);
-            (writing.append_group(vec![chunk]).expect("the disk has room")[0], name)
+            (writing.append_group(vec![chunk]).expect("the disk has free space")[0], name)
         });
         let doomed: Doomed = written.collect();
-        // The next start seals it.
+        // Reopening seals the segment.
         drop(writing);
         (journal(dir.path()), doomed, dir)
     };
@@ -334,7 +333,7 @@ fn deleting(_: &mut Criterion) {
         }
     };
     against(
-        "256 chunks of 64 KiB deleted in stretches, and one by one",
+        "256 chunks of 64 KiB deleted in batches, and one by one",
         "none",
         Ratio::Speed,
         &mut deleter(true),

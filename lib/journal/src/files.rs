@@ -1,8 +1,8 @@
-//! The door to the disk: everything that Cairn keeps goes through these two traits, so that the same code runs over a
-//! real filesystem and over its faulty twin.
+//! The filesystem interface. All persistent state goes through these two traits, so the same code runs on a real
+//! filesystem and on a simulated one with fault injection.
 //!
-//! All calls block. Each drive has a thread of its own; nothing here is called from a network task except
-//! [`File::read_exact_at_cached`], which never waits for the device.
+//! All calls block and belong on a drive's own thread. The exception is [`File::read_exact_at_cached`], which never
+//! waits for the device and may be called from async tasks.
 
 use std::fmt::Debug;
 use std::io;
@@ -26,98 +26,88 @@ pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// What lies in a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DirEntry {
-    /// The name, without its directory.
+    /// The file name, without its directory.
     pub name: String,
-    /// Whether it is a directory.
     pub is_dir: bool,
 }
 
-/// How much room a filesystem has.
+/// The capacity and free space of a filesystem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Space {
-    /// Bytes that this process may still write.
+    /// Bytes available to this process.
     pub available_bytes: u64,
-    /// Bytes in all.
     pub total_bytes: u64,
 }
 
-/// One filesystem: paths and what may be done to them. A path is absolute, or relative to the process.
+/// Path operations. Paths are absolute or relative to the working directory.
 pub trait Files: Send + Sync + Debug + 'static {
-    /// Creates a new file for reading and writing; one that exists already is an error (`AlreadyExists`).
+    /// Creates a file for reading and writing. Fails with `AlreadyExists` if it exists.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>>;
     /// Opens a file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
-    /// Makes a directory and what is missing above it.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// What lies in a directory, sorted by name.
+    /// Lists a directory, sorted by name.
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
-    /// Renames within one filesystem, replacing a file that stood there.
+    /// Renames within one filesystem, replacing any existing target.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Makes the names in a directory durable: without it a new, renamed or removed file may come back as it was.
+    /// Makes creations, renames and removals in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
-    /// How much room there is at a path.
+    /// The space of the filesystem that holds `path`.
     fn space(&self, path: &Path) -> io::Result<Space>;
-    /// How many bytes new files can get beyond [`Self::space`], from space that was set aside for them.
+    /// Reserved bytes that new files can use in addition to [`Self::space`].
     fn reserved_bytes(&self) -> u64 {
         0
     }
 }
 
-/// One open file. Offsets are absolute; there is no cursor, so a file may be shared between threads.
+/// An open file. All I/O is positional, so it can be shared between threads.
 pub trait File: Send + Sync + Debug + 'static {
-    /// Writes all parts one after the other at an offset, as few system calls as it takes.
+    /// Writes the parts consecutively at an offset.
     fn write_all_vectored_at(&self, parts: &[Bytes], offset: u64) -> io::Result<()>;
-    /// The same for bytes that the kernel need not remember: whole blocks go past its memory where the filesystem can, which is
-    /// quicker. They are no more durable for that.
+    /// Like [`Self::write_all_vectored_at`], using direct I/O if the write is block-aligned and the filesystem supports
+    /// it. A sync is still required.
     fn write_all_vectored_at_device(&self, parts: &[Bytes], offset: u64) -> io::Result<()> {
         self.write_all_vectored_at(parts, offset)
     }
-    /// Fills the whole buffer from an offset, or fails (`UnexpectedEof` behind the end).
+    /// Fills the buffer, or fails with `UnexpectedEof`.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
-    /// As [`Self::read_exact_at`], but only from memory: `Ok(false)` where the device would have to be asked (the
-    /// buffer's content is then unspecified).
+    /// Reads only from the page cache. Returns `Ok(false)` on a miss, leaving the buffer's contents unspecified.
     fn read_exact_at_cached(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool>;
-    /// As [`Self::read_exact_at`], but what the device holds, past what the kernel merely remembers. Any offset and
-    /// length; alignment is the implementation's affair. A filesystem that cannot answers `Unsupported`.
+    /// Reads from the device with direct I/O, at any offset and length. May fail with `Unsupported`.
     fn read_exact_at_device(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
-    /// Somebody will read this range soon: the kernel may fetch it meanwhile. Never waits, and promises nothing.
+    /// Hints that the range will be read soon. Does not block.
     fn will_read(&self, offset: u64, length: u64) {
         let _ = (offset, length);
     }
-    /// Makes everything written to this file so far durable (fdatasync). After an error nothing may be believed of
-    /// unsynced writes, and asking again proves nothing.
+    /// Makes all writes durable (fdatasync). After an error, unsynced writes are in an unknown state, and a successful
+    /// retry does not change that.
     fn sync_data(&self) -> io::Result<()>;
-    /// Reserves room for `length` bytes from the start and makes the file that long; new bytes read zero.
+    /// Preallocates the first `length` bytes, extending the file with zeros if necessary.
     fn allocate(&self, length: u64) -> io::Result<()>;
-    /// As [`Self::allocate`], for a file whose first `offset` bytes are allocated already. XFS wants free space for the whole
-    /// range that it is given, allocated or not.
+    /// Like [`Self::allocate`], when the first `offset` bytes are already allocated. XFS requires free space for the
+    /// whole range that it is given, even if part is allocated.
     fn allocate_range(&self, offset: u64, length: u64) -> io::Result<()> {
         self.allocate(offset + length)
     }
-    /// Gives a range back to the filesystem; it reads zero from then on. `Unsupported` where that is not possible.
+    /// Punches a hole, which then reads as zeros. May fail with `Unsupported`.
     fn punch(&self, offset: u64, length: u64) -> io::Result<()>;
-    /// Where the next bytes lie that the filesystem keeps for this file, at an offset or behind it; `None` when there are
-    /// only holes up to the end. Tells what was punched without reading it; what is allocated and was never written may
-    /// count either way. `Unsupported` where the filesystem cannot.
+    /// The first offset at or after `offset` that is not in a hole (`SEEK_DATA`), or `None`. Preallocated, unwritten
+    /// ranges may count as either. May fail with `Unsupported`.
     fn next_data(&self, offset: u64) -> io::Result<Option<u64>> {
         let _ = offset;
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// Cuts or extends the file.
+    /// Sets the file's length.
     fn truncate(&self, length: u64) -> io::Result<()>;
-    /// How long the file is.
     fn len(&self) -> io::Result<u64>;
-    /// How many bytes the filesystem has given it.
+    /// The disk space allocated to the file.
     fn allocated_bytes(&self) -> io::Result<u64>;
-    /// Whether the file is empty.
     fn is_empty(&self) -> io::Result<bool> {
         self.len().map(|length| length == 0)
     }
-    /// Takes the lock that keeps a second process out; `Ok(false)` when another holds it. Freed when the file is closed.
+    /// Takes an exclusive lock, which is released when the file is closed. Returns `Ok(false)` if it is already held.
     fn try_lock(&self) -> io::Result<bool>;
 }

@@ -1,7 +1,7 @@
-//! The bytes on disk. Each structure has a file of its own here; `docs/formats/journal.md` has the offset tables.
+//! The on-disk format, with one submodule per structure. `docs/formats/journal.md` has the offset tables.
 //!
-//! Every structure is recognised by a magic number and judged by a checksum whose place and extent are the same in all
-//! versions, so that a newer version is told from damage: only a sound checksum makes a version number believable.
+//! Every structure has a magic number and a checksum whose position and coverage are the same in all versions. A
+//! version number is trusted only if the checksum matches, which distinguishes a newer version from corruption.
 
 mod entry;
 mod envelope;
@@ -21,48 +21,45 @@ pub use layout::BLOCK_BYTES;
 pub(crate) use layout::{STEP_BYTES, begin, block_of, is_small, stored_bytes, whole_blocks};
 pub(crate) use segment::SegmentHeader;
 
-/// The version of every structure, but for lists in which records share blocks.
+/// The version of all structures, except record lists with shared blocks.
 const VERSION: u8 = 1;
 
-/// The version of a group header or footer that lists a record which begins inside a block. Others stay as they were, so
-/// that a journal without such records can be read by the release before.
+/// The version of a group header or footer that lists a record starting inside a block. Other lists keep version 1.
 const VERSION_SHARED: u8 = 2;
 
-/// How many bytes of a blake3 are kept: 128 bits are far beyond what chance can hit.
+/// Checksums are BLAKE3 truncated to 128 bits.
 pub(crate) const CHECKSUM_BYTES: usize = 16;
 
-/// Tells one segment's structures from those of any other that ever was, on this drive or elsewhere.
+/// A random value that distinguishes a segment's structures from those of every other segment on any drive.
 pub(crate) type Nonce = [u8; 16];
 
-/// What bytes turned out to be.
+/// The result of decoding a structure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Look<T> {
-    /// Sound, and what it says.
     Sound(T),
-    /// Nothing but zeros.
+    /// All bytes are zero.
     Zero,
-    /// Not this structure, or not sound.
+    /// Corrupt, or a different structure.
     Bad,
-    /// Sound, and of a later version.
+    /// Intact, but of a newer version.
     Newer(Newer),
 }
 
-/// A structure that a later release wrote.
+/// The version of a structure written by a newer release, and the latest supported one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Newer {
     pub found: u8,
-    /// The newest version of that structure that is known here.
     pub known: u8,
 }
 
-/// Binds structures to their segment: a copy of one in another segment, or elsewhere in the same, is not sound.
+/// Binds structures to their segment, so that a misdirected copy is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentKey {
     pub ordinal: u32,
     pub nonce: Nonce,
 }
 
-/// The checksum of a structure. The context keeps one kind of structure from passing for another.
+/// The context string separates the kinds of structures.
 fn checksum(context: &str, parts: &[&[u8]]) -> [u8; CHECKSUM_BYTES] {
     let mut hasher = blake3::Hasher::new_derive_key(context);
     for part in parts {
@@ -73,12 +70,11 @@ fn checksum(context: &str, parts: &[&[u8]]) -> [u8; CHECKSUM_BYTES] {
     kept
 }
 
-/// The file name of a segment.
 pub(crate) fn segment_file_name(ordinal: u32) -> String {
     format!("{ordinal:010}.segment")
 }
 
-/// The ordinal of a segment's file name; `None` for any other name.
+/// Parses a segment file name.
 pub(crate) fn segment_ordinal(name: &str) -> Option<u32> {
     let digits = name.strip_suffix(".segment")?;
     let all_digits = digits.len() == 10 && digits.bytes().all(|byte| byte.is_ascii_digit());

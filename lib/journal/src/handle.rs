@@ -1,15 +1,14 @@
-//! The shell around a journal: one writer, fed from everywhere.
+//! The async interface to a journal: a bounded queue in front of one writer, with group commit.
 //!
 //! ```text
-//! append ---+                                     +--> place, to the first
-//! append ---+--> bounded queue --> one group,  ---+--> place, to the second
-//! append ---+                      one sync       +--> place, to the third
+//! append ---+                                     +--> location
+//! append ---+--> bounded queue --> one group,  ---+--> location
+//! append ---+                      one sync       +--> location
 //! ```
 //!
-//! While one group is being synced, the next gathers: nobody waits for a timer, and a lone append waits for nobody. (Where
-//! many were answered at once, the writer's thread looks out for their return for a moment: see `worker`.) The queue is
-//! bounded in bytes (a record counts what it takes on the device, a block at least), and with that in
-//! number.
+//! The next group accumulates while the current one is synced. There is no commit timer, so a single append is written
+//! immediately; only after a large group does the writer linger briefly (see `worker`). For backpressure the queue is
+//! bounded in bytes, and each record counts as at least one block.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -32,23 +31,21 @@ mod worker;
 
 use worker::{Busy, Command, Worker};
 
-/// Errors are shared: one failed sync is the answer to every append of its group.
+/// A result whose error is shared, because one failed sync fails every append of its group.
 pub type Shared<T> = Result<T, Arc<JournalError>>;
 
-/// Who drives the writer.
+/// Where the writer runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shell {
-    /// A thread of its own: for real disks, which block.
+    /// On a dedicated thread, for real disks.
     Thread,
-    /// A task on the current tokio runtime: for simulations, where the runtime's scheduler decides every order and
-    /// nothing blocks. All else is equal.
+    /// As a task on the current tokio runtime, for deterministic simulations with non-blocking disks.
     Task,
 }
 
-/// A running journal, to be cloned to everyone who appends.
+/// A cloneable handle to a running journal.
 ///
-/// Dropping the last one ends the writer as a kill would: what is queued is still written, but the journal is not marked
-/// as closed. [`Self::close`] does that.
+/// Dropping the last handle writes the queued records but no clean shutdown marker. Use [`Self::close`] for that.
 #[derive(Clone)]
 pub struct JournalHandle {
     inner: Arc<Inner>,
@@ -57,7 +54,7 @@ pub struct JournalHandle {
 struct Inner {
     reader: Reader,
     commands: UnboundedSender<Command>,
-    /// In blocks of records that are queued or being written.
+    /// One permit per block of queued or in-flight records.
     room: Arc<Semaphore>,
     room_blocks: u32,
     record_bytes_max: u64,
@@ -66,13 +63,12 @@ struct Inner {
 }
 
 impl JournalHandle {
-    /// The usual bound of a queue: two groups of the largest size, one being written while the next gathers.
+    /// The default queue limit: two maximum-size groups, one being written and one accumulating.
     pub const QUEUE_BYTES: u64 = 2 * crate::writer::GROUP_BYTES_MAX;
 
-    /// Starts the writer. `name` is the thread's; `queue_bytes` bounds what may be queued and in flight.
+    /// Starts the writer. `name` names the thread, and `queue_bytes` limits queued and in-flight data.
     ///
-    /// Fails with [`JournalError::Io`] when there can be no further thread. With [`Shell::Task`] it must be called
-    /// inside a tokio runtime.
+    /// Fails with [`JournalError::Io`] if the thread cannot be spawned. [`WriterMode::Task`] requires a tokio runtime.
     pub fn start(journal: Journal, shell: Shell, name: &str, queue_bytes: u64) -> Result<Self, JournalError> {
         let room_blocks = (queue_bytes / BLOCK_BYTES).clamp(1, u64::from(u32::MAX >> 4)) as u32;
         let (commands, queue) = unbounded_channel();
@@ -94,7 +90,7 @@ impl JournalHandle {
                 let thread = std::thread::Builder::new().name(name.to_owned());
                 thread
                     .spawn(move || worker.run_blocking())
-                    .map_err(|source| JournalError::io("start the writer's thread of", &dir, source))?;
+                    .map_err(|source| JournalError::io("spawn the writer thread for", &dir, source))?;
             }
             Shell::Task => {
                 tokio::spawn(worker.run());
@@ -103,25 +99,25 @@ impl JournalHandle {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Appends one record: durable when this answers. Waits for room in the queue.
+    /// Appends a record and returns when it is durable. Waits if the queue is full.
     ///
-    /// Dropping the future leaves it open whether the record was written. Fails as
-    /// [`Journal::append_group`](crate::Journal::append_group) does, or with [`JournalError::Closed`].
+    /// If the future is dropped, the record may or may not be written. Fails like
+    /// [`Journal::append_group`](crate::Journal::append_group), or with [`JournalError::Closed`].
     pub async fn append(&self, append: Append) -> Shared<Place> {
         self.check_length(&append)?;
         let room = self.room_for(append.stored_bytes()).await?;
         let (done, answer) = oneshot::channel();
-        // An asker that went away needs no answer.
+        // The caller may have been cancelled.
         let done = move |result| drop(done.send(result));
         self.send(Command::append(append, room, done));
         answer.await.unwrap_or_else(|_| Err(Arc::new(JournalError::Closed)))
     }
 
-    /// Queues one record and returns; `done` is called exactly once, on the writer's thread, so it must be short and
-    /// must not block. Records of one caller are written in the order of its calls.
+    /// Queues a record without waiting. `done` is called exactly once on the writer's thread and must not block. One
+    /// caller's records are written in call order.
     ///
-    /// Fails with [`JournalError::Busy`] when the queue is full, [`JournalError::TooLarge`] or
-    /// [`JournalError::Closed`]; `done` is not called then.
+    /// Fails with [`JournalError::Busy`], [`JournalError::TooLarge`] or [`JournalError::Closed`] without calling
+    /// `done`.
     pub fn submit(
         &self,
         append: Append,
@@ -142,7 +138,8 @@ impl JournalHandle {
         self.control(move |journal| journal.punch(place, &expected)).await
     }
 
-    /// As [`Journal::stretch_around`](crate::Journal::stretch_around). A record without neighbours does not wait for the writer.
+    /// See [`Journal::find_punch_batch`](crate::Journal::find_punch_batch). Returns without queueing if no candidate is
+    /// adjacent.
     pub async fn stretch_around(&self, place: Place, doomed: Doomed) -> Shared<Option<Stretch>> {
         if !has_company(place, &doomed) {
             return Ok(None);
@@ -150,7 +147,7 @@ impl JournalHandle {
         self.control(move |journal| Ok(journal.stretch_around(place, &doomed))).await
     }
 
-    /// As [`Journal::punch_stretch`](crate::Journal::punch_stretch).
+    /// See [`Journal::punch_batch`](crate::Journal::punch_batch).
     pub async fn punch_stretch(&self, stretch: Stretch) -> Shared<()> {
         self.control(move |journal| journal.punch_stretch(stretch)).await
     }
@@ -175,7 +172,7 @@ impl JournalHandle {
         self.control(|journal| journal.check()).await
     }
 
-    /// Writes what is queued, marks the journal as closed and ends the writer. Whoever comes later gets
+    /// Writes the queued records and the clean shutdown marker, and stops the writer. Later calls fail with
     /// [`JournalError::Closed`].
     pub async fn close(&self) -> Shared<()> {
         let (done, answer) = oneshot::channel();
@@ -183,27 +180,25 @@ impl JournalHandle {
         answer.await.unwrap_or_else(|_| Err(Arc::new(JournalError::Closed)))
     }
 
-    /// Reads, without the writer.
     pub fn reader(&self) -> &Reader {
         &self.inner.reader
     }
 
-    /// Where the journal's bytes are.
     pub fn usage(&self) -> Usage {
         self.inner.reader.usage()
     }
 
-    /// Why nothing more is acknowledged, if so.
+    /// The reason why writes are rejected, if the journal is poisoned.
     pub fn poisoned(&self) -> Option<Arc<str>> {
         self.inner.poisoned.get().cloned()
     }
 
-    /// Since when the writer is at the group that it is at, by the journal's clock. It tells a disk that hangs.
+    /// When the writer started its current batch, if it is busy. Used to detect a hung disk.
     pub fn busy_since(&self) -> Option<Elapsed> {
         *self.inner.busy.since()
     }
 
-    /// The longest record that fits, as [`Append::stored_bytes`] counts.
+    /// The maximum [`Append::stored_bytes`].
     pub fn record_bytes_max(&self) -> u64 {
         self.inner.record_bytes_max
     }
@@ -216,12 +211,12 @@ impl JournalHandle {
         Ok(())
     }
 
-    /// A record longer than the whole queue takes all of it, rather than waiting for ever.
+    /// A record larger than the queue takes all permits, so that it does not wait forever.
     fn blocks(&self, bytes: u64) -> u32 {
         (bytes / BLOCK_BYTES).clamp(1, u64::from(self.inner.room_blocks)) as u32
     }
 
-    /// All of a record's room at once: nobody holds some and waits for more.
+    /// Acquires all permits at once, which avoids deadlock between partial holders.
     async fn room_for(&self, bytes: u64) -> Result<OwnedSemaphorePermit, JournalError> {
         let room = self.inner.room.clone().acquire_many_owned(self.blocks(bytes)).await;
         room.map_err(|_| JournalError::Closed)
@@ -237,14 +232,14 @@ impl JournalHandle {
             act: Box::new(move |journal| {
                 let result = act(journal).map_err(Arc::new);
                 drop(room);
-                // An asker that went away needs no answer.
+                // The caller may have been cancelled.
                 drop(done.send(result));
             }),
         });
         answer.await.unwrap_or_else(|_| Err(Arc::new(JournalError::Closed)))
     }
 
-    /// When the writer is gone the command is dropped, and with it answered as closed.
+    /// If the writer has exited, dropping the command completes it with `Closed`.
     fn send(&self, command: Command) {
         drop(self.inner.commands.send(command));
     }

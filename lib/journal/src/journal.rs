@@ -1,4 +1,4 @@
-//! A journal in one thread: everything that it can do, as plain blocking calls.
+//! The synchronous journal API.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -17,7 +17,7 @@ use crate::stretch::{Doomed, Stretch};
 use crate::usage::Usage;
 use crate::writer::Writer;
 
-/// The sync core of a journal. One owner at a time: whoever opens it has locked the drive.
+/// A journal with blocking operations. The caller must hold the drive's lock.
 #[derive(Debug)]
 pub struct Journal {
     pub(crate) writer: Writer,
@@ -25,11 +25,11 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Opens a journal, or makes one where the directory is missing or empty. What was written before is recovered: see
-    /// [`recovery`](crate::recovery). Blocks; reads the footers of sealed segments and scans the others.
+    /// Opens and [recovers](crate::recovery) a journal, or creates one if the directory is missing or empty. Reads the
+    /// footers of sealed segments and scans the others.
     ///
-    /// Fails with [`JournalError::Newer`] and [`JournalError::Foreign`] before anything is changed, and with
-    /// [`JournalError::Io`] where the disk fails beyond single blocks: nothing may be served then.
+    /// Fails with [`JournalError::Newer`] or [`JournalError::Foreign`] before changing anything, and with
+    /// [`JournalError::Io`] if more than isolated blocks are unreadable. No record may be served after a failure.
     pub fn open(
         files: Arc<dyn Files>,
         dir: &Path,
@@ -44,11 +44,10 @@ impl Journal {
         Self { writer, reader: Reader::new(segments) }
     }
 
-    /// Appends records in order, durable when this returns. They share one group where they fit.
+    /// Appends records in order and returns when they are durable. They share one group if they fit.
     ///
-    /// After an error none of them is acknowledged; a first part may have been written ("maybe happened"). After
-    /// [`JournalError::TooLarge`] and [`JournalError::Full`] the journal goes on, after [`JournalError::Io`] it is
-    /// poisoned.
+    /// After an error none is acknowledged, but a prefix may have been written. [`JournalError::Io`] poisons the
+    /// journal; [`JournalError::TooLarge`] and [`JournalError::Full`] do not.
     pub fn append_group(&mut self, appends: Vec<Append>) -> Result<Vec<Place>, JournalError> {
         let length_max = self.writer.record_bytes_max();
         if let Some(long) = appends.iter().find(|append| append.stored_bytes() > length_max) {
@@ -62,68 +61,68 @@ impl Journal {
         Ok(places)
     }
 
-    /// Reads with the writer's knowledge of what exists. Clone it for other threads.
+    /// The reader can be cloned and used from other threads.
     pub fn reader(&self) -> &Reader {
         &self.reader
     }
 
-    /// Deletes a record and gives its blocks back, once its header was read again and its name found there. A block that
-    /// small records share goes with the last of them. `Ok(false)` when it was
-    /// gone already. A sealed segment whose last record this was is removed. Not durable before [`Self::sync`]: a lost
-    /// punch brings the record back.
+    /// Verifies a record's name, deletes it and frees its blocks. Returns `Ok(false)` if it was already deleted.
+    ///
+    /// A shared block is freed with its last record, and so is a sealed segment. The delete is not durable until
+    /// [`Self::sync`].
     pub fn punch(&mut self, place: Place, expected: &RecordName) -> Result<bool, JournalError> {
         self.writer.punch(place, expected)
     }
 
-    /// Those of the doomed that can be punched together with one of them, itself included. Deletes nothing.
+    /// Finds the candidates that can be punched with one hole, together with the record at `location`. Deletes nothing.
     pub fn stretch_around(&mut self, place: Place, doomed: &Doomed) -> Option<Stretch> {
         self.writer.stretch_around(place, doomed)
     }
 
-    /// As [`Self::punch`], for a stretch of this journal of which no record was punched since. After an error any of them may be gone.
+    /// Like [`Self::punch`], for a batch of which no record was punched since it was found. After an error, any of them
+    /// may be deleted.
     pub fn punch_stretch(&mut self, stretch: Stretch) -> Result<(), JournalError> {
         self.writer.punch_stretch(&stretch)
     }
 
-    /// Removes a whole segment, whatever it holds, durably. `Ok(false)` when it is being written to, or not there.
+    /// Durably removes a segment and all its records. Returns `Ok(false)` if it is active or does not exist.
     pub fn remove_segment(&mut self, ordinal: u32) -> Result<bool, JournalError> {
         self.writer.remove_segments(&[ordinal]).map(|removed| removed > 0)
     }
 
-    /// Removes all segments below an ordinal except the one being written to, durably; says how many.
+    /// Durably removes all segments below `ordinal` except the active one, and returns their number.
     pub fn remove_segments_below(&mut self, ordinal: u32) -> Result<usize, JournalError> {
         self.writer.remove_segments_below(ordinal)
     }
 
-    /// Makes punches durable. Appends are so from the moment they have a place.
+    /// Makes punches durable. Appends are durable when they return.
     pub fn sync(&mut self) -> Result<(), JournalError> {
         self.writer.sync()
     }
 
-    /// Whether its files are still where they were put, and there is room for one segment more. What was written to a
-    /// file that has no name any more is synced without an error, and found by no start.
+    /// Checks that all segment files still exist and that there is space for another segment. Writes to an unlinked
+    /// file succeed, but are lost at the next start.
     ///
-    /// Fails with [`JournalError::Io`] where a segment is gone or cannot be looked for, and [`JournalError::Full`].
+    /// Fails with [`JournalError::Io`] or [`JournalError::Full`].
     pub fn check(&self) -> Result<(), JournalError> {
         self.writer.check()
     }
 
-    /// Marks the journal as closed, so that the next start finds nothing in flight.
+    /// Writes the clean shutdown marker, so that the next recovery knows that no write was in flight.
     pub fn close(mut self) -> Result<(), JournalError> {
         self.writer.close()
     }
 
-    /// Why nothing more is acknowledged, if so.
+    /// The reason why writes are rejected, if the journal is poisoned.
     pub fn poisoned(&self) -> Option<&Arc<str>> {
         self.writer.poisoned()
     }
 
-    /// The longest record that fits, as [`Append::stored_bytes`] counts.
+    /// The maximum [`Append::stored_bytes`].
     pub fn record_bytes_max(&self) -> u64 {
         self.writer.record_bytes_max()
     }
 
-    /// Where the journal's bytes are.
     pub fn usage(&self) -> Usage {
         self.reader.usage()
     }

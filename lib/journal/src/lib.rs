@@ -1,33 +1,34 @@
-//! Bytes that survive: a journal of records on one drive.
+//! A crash-safe, append-only record store on one drive, and Cairn's filesystem interface.
 //!
-//! A journal is a directory of preallocated, append-only segments. Its owner (a drive's chunks, an operation log) hands in
-//! records: a name, a head and a body. Records that arrive together are written as one group and synced once; each is
-//! answered with its [`Place`] when it is durable, and not before. A record is read by its place and deleted by punching
-//! it out of its segment; nothing is written to delete. After a crash the journal tells its owner what is there.
+//! A journal is a directory of preallocated segments. It holds a drive's chunks, or the operation log, which is Cairn's
+//! write-ahead log. Its owner appends records, each with a name, a header and a body. Concurrent appends share one
+//! write and sync (group commit), and each returns its [`RecordLocation`] once it is durable. Records are read by
+//! location and deleted by punching holes, without tombstones. Recovery reports the surviving records to the owner.
 //!
 //! ```text
 //! append --> JournalHandle --> Writer --> segment files         (handle, writer, seal)
 //! read   --> Reader ---------------------> segment files        (reader, segments)
-//! start  --> recovery: look, decide, change, tell the owner     (recovery)
+//! open   --> scan, plan, apply, report to the owner             (recovery)
 //! ```
 //!
-//! Where to look:
-//! - [`files`]: the door to the disk, real ([`files::real`]), faulty ([`files::faulty`]), with deadlines ([`files::impatient`]),
-//!   and backed by preallocated space ([`files::reserve`])
-//! - `format`: the bytes, one file for each structure; `docs/formats/journal.md` has the tables
-//! - `writer`: what must be durable before what may be said
-//! - [`recovery`]: what a start believes, and what it cuts
-//! - [`Journal`]: the sync core; [`JournalHandle`]: the same behind a queue and one writer
+//! Where to start:
+//! - [`files`]: the filesystem interface, with [real](files::real), [fault-injecting](files::faulty),
+//!   [timeout](files::timeout) and [space reserve](files::reserve) implementations
+//! - `format`: the on-disk structures; see also `docs/formats/journal.md`
+//! - `writer`: the ordering of writes and syncs
+//! - [`recovery`]: what is kept and truncated after a crash
+//! - [`Journal`]: the blocking API; [`JournalHandle`]: the async API with group commit
 //!
-//! Words:
-//! - **segment**: one file, known by its ordinal; **sealed** when its footer lists all its records
-//! - **group**: what one write brought; its header names the records, and how far everything before was durable
-//! - **record**: envelope, name, head (the journal's checksum covers these) and body (the owner's covers that)
-//! - **small record**: half a block at most; shares blocks with others of its group
-//! - **place**: where a record lies; **punch**: to give its blocks back, after which its header reads zero
-//! - **stretch**: records side by side, which are punched with one hole
-//! - **clean mark**: written by a close; the next start knows that nothing was in flight
-//! - **poisoned**: a write or sync failed; nothing more is acknowledged until the next start
+//! Terms:
+//! - **segment**: one file, identified by its ordinal; it is **sealed** when a footer lists all its records
+//! - **group**: the records of one write; its header lists them and the **durable end**, up to which the journal was
+//!   synced before
+//! - **record**: envelope, name and header (checksummed by the journal), and body (checksummed by the owner)
+//! - **small record**: at most half a block; shares blocks with others of its group
+//! - **punch**: delete a record and free its blocks; its envelope then reads as zeros
+//! - **punch batch**: adjacent records that are deleted with one hole
+//! - **clean shutdown marker**: an empty group written on close, which shows that no write was in flight
+//! - **poisoned**: a write or sync failed, and writes are rejected until the journal is reopened
 
 mod error;
 pub mod files;

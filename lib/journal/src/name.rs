@@ -1,12 +1,12 @@
-//! The name of a record: bytes that mean something to the journal's owner alone.
+//! Record names, which are opaque to the journal.
 //!
-//! A name travels with its record wherever the record is mentioned (group header, envelope, footer), so that a record
-//! can be named when it is damaged, and so that whoever reads or punches a place can prove that it is the right one.
+//! The name is stored in the group header, envelope and footer. A damaged record can therefore be identified, and reads
+//! and punches can verify that a location holds the expected record.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-/// 1 to 64 bytes, chosen by the owner. Kept inline: naming a record costs no allocation.
+/// 1 to 64 bytes chosen by the owner, stored inline.
 #[derive(Clone, Copy)]
 pub struct RecordName {
     length: u8,
@@ -14,17 +14,14 @@ pub struct RecordName {
 }
 
 impl RecordName {
-    /// The longest name.
     pub const BYTES_MAX: usize = 64;
 
-    /// A name that the owner knows to be of proper length.
-    ///
-    /// Panics when it is empty or longer than [`Self::BYTES_MAX`]: owners choose names of fixed shape.
+    /// Panics if the name is empty or longer than [`Self::BYTES_MAX`].
     pub fn new(name: &[u8]) -> Self {
         Self::from_slice(name).expect("a record's name has 1 to 64 bytes")
     }
 
-    /// A name from bytes of unknown origin; `None` when they are too few or too many.
+    /// Returns `None` if the length is invalid.
     pub fn from_slice(name: &[u8]) -> Option<Self> {
         if name.is_empty() || name.len() > Self::BYTES_MAX {
             return None;
@@ -34,7 +31,6 @@ impl RecordName {
         Some(Self { length: name.len() as u8, bytes })
     }
 
-    /// The bytes as the owner gave them.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.length as usize]
     }

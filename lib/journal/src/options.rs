@@ -1,4 +1,4 @@
-//! What an owner decides about its journal.
+//! Journal configuration and segment sizing.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,8 +8,7 @@ use cairn_core::{Clock, Entropy};
 
 use crate::format::BLOCK_BYTES;
 
-/// Which kind of owner writes a journal. It stands in every segment, so that a drive's chunks are never read as an
-/// operation log.
+/// Identifies the use of a journal. It is stored in every segment, so that chunks are never read as an operation log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct OwnerKind(pub [u8; 8]);
 
@@ -26,10 +25,10 @@ impl fmt::Debug for OwnerKind {
     }
 }
 
-/// Header, one group's header, and a footer of one block.
+/// The segment header, one group header and a one-block footer.
 const SEGMENT_OVERHEAD_BYTES: u64 = 3 * BLOCK_BYTES;
 
-/// How many times as much lives as a new segment sets aside.
+/// The ratio of live data to the size of a new segment.
 const LIVE_PER_SEGMENT: u64 = 16;
 
 /// A new segment takes at most this fraction of the free space, so that the last of it is not tied up in one segment.
@@ -38,38 +37,33 @@ const FREE_PER_SEGMENT: u64 = 8;
 /// The length of a new segment when space is scarce.
 const SHORT_SEGMENT_BYTES: u64 = 2 * MIB;
 
-/// The most zeros that are written ahead at a time.
+/// The maximum amount of zero-filling per write.
 const AHEAD_BYTES_MAX: u64 = 256 * 1024;
 
-/// How a journal is kept.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Whose it is.
     pub owner: OwnerKind,
-    /// How long a new segment is: a multiple of the block, at least [`Options::SEGMENT_BYTES_MIN`]. Segments that exist
-    /// keep the length they have.
+    /// The maximum length of new segments: a multiple of the block size and at least [`Options::SEGMENT_BYTES_MIN`].
     pub segment_bytes: u64,
-    /// How short a new segment may be while the journal holds little, so that what is set aside stays small beside what
-    /// lives: a sixteenth of it, between this and `segment_bytes`. As long as that or longer, all are of one length.
+    /// The minimum length of new segments. They are sized to a sixteenth of the live data, between this and
+    /// `segment_bytes`, so that a small journal preallocates little.
     pub segment_bytes_first: u64,
-    /// What must be left on the filesystem after a segment was allocated. The owner keeps it for what must never run
-    /// out of room.
+    /// The free space that must remain after a segment is allocated.
     pub reserve_bytes: u64,
-    /// How many sealed segments are kept open for reading; each costs a file descriptor.
+    /// The number of segment files kept open for reading.
     pub open_files_max: usize,
-    /// Groups up to this length are written through the page cache, for those who read them soon. Longer ones go past it.
+    /// Groups up to this size go through the page cache, because they may be read soon. Larger ones use direct I/O.
     pub cached_bytes_max: u64,
-    /// Dates the records, for people.
+    /// Provides record timestamps, which are informational.
     pub clock: Arc<dyn Clock>,
-    /// Names the segments: a nonce must never come twice.
+    /// Provides segment nonces, which must be unique.
     pub entropy: Arc<dyn Entropy>,
 }
 
 impl Options {
-    /// The shortest segment: enough for the headers, the footer and some small records, as tests want it.
+    /// Fits the headers, the footer and a few small records. Intended for tests.
     pub const SEGMENT_BYTES_MIN: u64 = 16 * BLOCK_BYTES;
-    /// The longest segment, and the default: long enough that rolling costs nothing, short enough that an unsealed one
-    /// is scanned quickly.
+    /// Also the default: large enough that rollover is rare, small enough to scan quickly in recovery.
     pub const SEGMENT_BYTES_MAX: u64 = 256 * MIB;
 
     /// The defaults: segments of 256 MiB, no reserve, 256 open files, groups of up to 64 KiB cached.
@@ -86,33 +80,33 @@ impl Options {
         }
     }
 
-    /// A fitting segment length for a drive of this size: a 256th of it, so that what is preallocated and not used is
-    /// lost in the noise, between 8 MiB and 256 MiB. The owner raises it to what its longest record needs.
+    /// A 256th of the drive, between 8 MiB and 256 MiB, so that unused preallocation is negligible. The owner must
+    /// raise it if its largest record needs more.
     pub fn segment_bytes_for(drive_bytes: u64) -> u64 {
         (drive_bytes / 256).next_multiple_of(MIB).clamp(8 * MIB, Self::SEGMENT_BYTES_MAX)
     }
 
-    /// The longest record, padding included, that a segment can hold beside header, group header and footer.
+    /// The largest record, including padding, that fits in a segment.
     pub(crate) fn record_bytes_max(&self) -> u64 {
         self.segment_bytes - SEGMENT_OVERHEAD_BYTES
     }
 
-    /// How long the next segment is when so much lives, and a record of so many bytes is to begin it.
+    /// The length of the next segment, given the live data and the size of its first record.
     pub(crate) fn next_segment_bytes(&self, live_bytes: u64, record_bytes: u64) -> u64 {
         let share = (live_bytes / LIVE_PER_SEGMENT).next_multiple_of(MIB);
         let needed = record_bytes.next_multiple_of(BLOCK_BYTES) + SEGMENT_OVERHEAD_BYTES;
         share.max(self.segment_bytes_first).max(needed).min(self.segment_bytes)
     }
 
-    /// The same when `free_bytes` are left for segments: shorter as space runs out, but long enough for the record.
+    /// Like [`Self::next_segment_bytes`], but shorter when free space is low.
     pub(crate) fn fitting_segment_bytes(&self, live_bytes: u64, record_bytes: u64, free_bytes: u64) -> u64 {
         let share = free_bytes / FREE_PER_SEGMENT / BLOCK_BYTES * BLOCK_BYTES;
         let needed = record_bytes.next_multiple_of(BLOCK_BYTES) + SEGMENT_OVERHEAD_BYTES;
         self.next_segment_bytes(live_bytes, record_bytes).min(share.max(SHORT_SEGMENT_BYTES).max(needed))
     }
 
-    /// How many zeros are written ahead of small groups at a time: few enough that whoever waits for that group hardly notices, and that a
-    /// short segment is not written twice for one record.
+    /// The amount to zero-fill ahead of small groups: small enough to add little latency, and to avoid writing most of
+    /// a short segment twice.
     pub(crate) fn ahead_bytes(&self) -> u64 {
         (self.segment_bytes / 16).min(AHEAD_BYTES_MAX).next_multiple_of(BLOCK_BYTES)
     }
@@ -136,9 +130,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_segment_is_a_sixteenth_of_what_lives_and_holds_the_record_that_begins_it() {
+    fn segment_size_scales_with_live_data_and_fits_record() {
         let options = Options::new(OwnerKind(*b"test\0\0\0\0"), ManualClock::at(WallTime(1)), SeededEntropy::new(1));
-        assert_eq!(options.next_segment_bytes(0, 1), 256 * MIB, "of one length unless it was asked for");
+        assert_eq!(options.next_segment_bytes(0, 1), 256 * MIB, "segments have a fixed size by default");
         let options = Options { segment_bytes_first: 4 * MIB, ..options };
         options.check();
         assert_eq!(options.next_segment_bytes(0, 1), 4 * MIB);

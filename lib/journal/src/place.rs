@@ -1,25 +1,24 @@
-//! Where a record lies. Owners keep places in their indexes; nothing but this crate takes them apart.
+//! Record locations, which owners store in their indexes as opaque values.
 
 use std::fmt;
 
 use crate::format::{stored_bytes, whole_blocks};
 
-/// A record's place: which segment, where it begins there, how long it is without padding.
+/// A record's segment, offset and length.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Place {
-    /// The ordinal of the segment.
+    /// The segment's ordinal.
     pub segment: u32,
-    /// Where the envelope begins: a block, or for a small record a step inside one.
+    /// The offset of the envelope.
     pub offset: u64,
-    /// Envelope, name, head and body together, in bytes.
+    /// The total length of envelope, name, header and body, without padding.
     pub length: u64,
 }
 
 impl Place {
-    /// How many bytes the binary form has.
     pub const BYTES: usize = 20;
 
-    /// Segment, offset, length, big-endian: byte order is the order of places.
+    /// Big-endian, so that byte order equals value order.
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
         bytes[..4].copy_from_slice(&self.segment.to_be_bytes());
@@ -28,7 +27,6 @@ impl Place {
         bytes
     }
 
-    /// The inverse of [`Self::to_bytes`]; `None` for any other length.
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         let bytes: &[u8; Self::BYTES] = bytes.try_into().ok()?;
         Some(Self {
@@ -38,13 +36,12 @@ impl Place {
         })
     }
 
-    /// What the record takes on the device: its length rounded up to whole blocks. Small records (of half a block at
-    /// most) share blocks, and each takes its own part.
+    /// The space that the record occupies: whole blocks, or its share of a block if it is small.
     pub fn stored_bytes(&self) -> u64 {
         stored_bytes(self.length)
     }
 
-    /// Where its last block ends.
+    /// The end of the record's last block.
     pub fn end(&self) -> u64 {
         whole_blocks(self.offset + self.length)
     }

@@ -1,7 +1,7 @@
-//! Takes one record away, and none of its neighbours.
+//! Deletes one record without affecting its neighbors.
 //!
 //! ```text
-//! | long record       | small, small, small | small (the last) |
+//! | large record      | small, small, small | small (the last) |
 //!   its blocks          its envelope          the whole block
 //!   are punched         is overwritten        is punched
 //! ```
@@ -16,7 +16,7 @@ use crate::place::Place;
 
 static ZEROS: [u8; ENVELOPE_BYTES] = [0; ENVELOPE_BYTES];
 
-/// Deletes the record at a place, which was proven to be there; says how many bytes the filesystem got back.
+/// Deletes a record whose identity the caller has verified. Returns the number of bytes freed.
 pub(crate) fn punch(file: &dyn File, key: &SegmentKey, place: Place) -> io::Result<u64> {
     if !is_small(place.length) || is_last(file, key, place)? {
         let begin = block_of(place.offset);
@@ -27,13 +27,13 @@ pub(crate) fn punch(file: &dyn File, key: &SegmentKey, place: Place) -> io::Resu
             result => return result.map(|()| length),
         }
     }
-    // The blocks stay, for the neighbours or until the segment goes, but the record is gone: its envelope reads zero. No
-    // byte behind the envelope is touched, so that whatever a crash leaves of this write, a record that still looks sound is.
+    // The blocks stay allocated, but a zeroed envelope marks the record as deleted. Only the envelope is written, so if
+    // a crash leaves it valid, the rest of the record is intact too.
     file.write_all_vectored_at(&[Bytes::from_static(&ZEROS)], place.offset)?;
     Ok(0)
 }
 
-/// Whether no other record begins in a small one's block. The block says so itself, so that no list needs to be read.
+/// Whether no other record starts in a small record's block. Scanning the block avoids reading the segment's index.
 fn is_last(file: &dyn File, key: &SegmentKey, place: Place) -> io::Result<bool> {
     let mut block = [0; BLOCK_BYTES as usize];
     let begin = block_of(place.offset);

@@ -1,7 +1,7 @@
-//! Reading records by their place. Reads never wait for the writer.
+//! Reads records by location, without waiting for the writer.
 //!
-//! A place comes from an index that may be behind: a record can be punched, and its segment removed, at any moment. So
-//! every read of a head proves the name, and a body that turns out to be zeros is found out by the owner's checksums.
+//! A location may be stale, because a record can be punched or its segment removed at any time. Every header read
+//! therefore verifies the name, and the owner's checksums detect a body that has become zeros.
 
 use std::ops::Range;
 use std::path::Path;
@@ -20,7 +20,7 @@ use crate::segments::Segments;
 use crate::stretch;
 use crate::usage::Usage;
 
-/// Reads a journal's records. Cheap to clone; shared between threads.
+/// Reads a journal's records. Cheap to clone and thread-safe.
 #[derive(Debug, Clone)]
 pub struct Reader {
     segments: Arc<Segments>,
@@ -31,17 +31,16 @@ impl Reader {
         Self { segments }
     }
 
-    /// A range of a record, counted from its first byte, unverified. Blocks.
+    /// Reads a range of a record without verification. Blocks.
     ///
-    /// Fails with [`JournalError::Gone`] when the segment is no more, and with [`JournalError::Io`]. Panics when the
-    /// range is not inside the record.
+    /// Fails with [`JournalError::Gone`] if the segment was removed, or [`JournalError::Io`]. Panics if the range
+    /// exceeds the record.
     pub fn read(&self, place: Place, range: Range<u64>) -> Result<Bytes, JournalError> {
         let (_, file) = self.segments.file(place)?;
         self.fetch(&*file, place, range)
     }
 
-    /// As [`Self::read`], but past the kernel's memory where the filesystem can: for long reads that nobody repeats, which would only push
-    /// out of it what is read again and again.
+    /// Like [`Self::read`], with direct I/O if supported, so that large one-time reads do not evict hot data.
     pub fn read_once(&self, place: Place, range: Range<u64>) -> Result<Bytes, JournalError> {
         let (_, file) = self.segments.file(place)?;
         let mut buffer = Buffers::shared().take(length_of(place, &range));
@@ -52,7 +51,7 @@ impl Reader {
         }
     }
 
-    /// Says that what follows in a record will be read soon, so that a disk fetches it in one go. Never waits.
+    /// Hints that a range of the record will be read soon. Does not block.
     pub fn will_read(&self, place: Place, range: Range<u64>) {
         let length = length_of(place, &range) as u64;
         if let Some((_, file)) = self.segments.file_if_open(place.segment).filter(|_| length > 0) {
@@ -60,14 +59,14 @@ impl Reader {
         }
     }
 
-    /// As [`Self::read`], from memory alone: `None` where the device or a system call that may wait would be needed, or
-    /// where anything is wrong. Never blocks; then ask [`Self::read`] on a thread that may.
+    /// Like [`Self::read`], but never blocks. Returns `None` on a cache miss or any error; the caller then uses
+    /// [`Self::read`] on a blocking thread.
     pub fn read_cached(&self, place: Place, range: Range<u64>) -> Option<Bytes> {
         let (_, file) = self.segments.file_if_open(place.segment)?;
         self.fetch_cached(&*file, place, range)
     }
 
-    /// The record's head, verified, and proven to be of this name. Blocks.
+    /// Reads a record's header and verifies its checksum and name. Blocks.
     ///
     /// Fails with [`JournalError::Gone`], [`JournalError::WrongName`], [`JournalError::Damaged`],
     /// [`JournalError::Newer`] or [`JournalError::Io`].
@@ -83,7 +82,7 @@ impl Reader {
         self.judge(&segment.key, place, expected, &front)
     }
 
-    /// As [`Self::read_head`], from memory alone: `None` where the device would be needed. Never blocks.
+    /// Like [`Self::read_header`], but returns `None` instead of blocking.
     pub fn read_head_cached(&self, place: Place, expected: &RecordName) -> Option<Result<RecordHead, JournalError>> {
         let (segment, file) = self.segments.file_if_open(place.segment)?;
         let front = self.fetch_cached(&*file, place, 0..place.length.min(BLOCK_BYTES))?;
@@ -96,22 +95,22 @@ impl Reader {
         Some(self.judge(&segment.key, place, expected, &front))
     }
 
-    /// The whole record in one read, its head verified. Blocks; fails as [`Self::read_head`] does.
+    /// Reads a whole record and verifies its header. Blocks; fails like [`Self::read_header`].
     pub fn read_record(&self, place: Place, expected: &RecordName) -> Result<Record, JournalError> {
         let (segment, file) = self.segments.file(place)?;
         let bytes = self.fetch(&*file, place, 0..place.length)?;
         self.split(&segment.key, place, expected, &bytes)
     }
 
-    /// As [`Self::read_record`], from memory alone: `None` where the device would be needed. Never blocks.
+    /// Like [`Self::read_record`], but returns `None` instead of blocking.
     pub fn read_record_cached(&self, place: Place, expected: &RecordName) -> Option<Result<Record, JournalError>> {
         let (segment, file) = self.segments.file_if_open(place.segment)?;
         let bytes = self.fetch_cached(&*file, place, 0..place.length)?;
         Some(self.split(&segment.key, place, expected, &bytes))
     }
 
-    /// As [`Self::read_record`], but what the device holds, past the kernel's memory: what a scrub or a repair believes.
-    /// Blocks. Fails with an [`JournalError::Io`] of kind `Unsupported` where the filesystem cannot.
+    /// Like [`Self::read_record`], with direct I/O, for scrub and repair. Fails with an [`JournalError::Io`] of kind
+    /// `Unsupported` if direct I/O is not available.
     pub fn read_record_device(&self, place: Place, expected: &RecordName) -> Result<Record, JournalError> {
         let (segment, file) = self.segments.file(place)?;
         let mut buffer = Buffers::shared().take(length_of(place, &(0..place.length)));
@@ -119,7 +118,7 @@ impl Reader {
         self.split(&segment.key, place, expected, &buffer.into_bytes())
     }
 
-    /// Whether the device gives back anything: the first block of a place's segment, of the oldest one, or of the newest. Blocks.
+    /// Whether the device can read the first block of the location's segment, the oldest or the newest. Blocks.
     pub fn answers(&self, place: Place) -> bool {
         let all = self.segments();
         let asked = [Some(place.segment), all.first().copied(), all.last().copied()];
@@ -137,22 +136,20 @@ impl Reader {
         asked.into_iter().flatten().any(answers)
     }
 
-    /// The journal's directory.
     pub fn dir(&self) -> &Path {
         &self.segments.dir
     }
 
-    /// Where the journal's bytes are.
     pub fn usage(&self) -> Usage {
         self.segments.usage()
     }
 
-    /// The ordinals of the segments that exist, ascending.
+    /// The ordinals of all segments, in ascending order.
     pub fn segments(&self) -> Vec<u32> {
         self.segments.ordinals()
     }
 
-    /// Whether a record can be part of a [`Stretch`](crate::Stretch) at all. Never blocks.
+    /// Whether a record is eligible for a [`PunchBatch`](crate::PunchBatch). Does not block.
     pub fn may_join_a_stretch(&self, place: Place) -> bool {
         stretch::may_join(&self.segments, place)
     }
@@ -185,7 +182,7 @@ impl Reader {
         let head = match look_at_head(key, at.offset, front) {
             Look::Sound(head) => head,
             Look::Zero => return Err(JournalError::Gone(at)),
-            Look::Bad => return Err(JournalError::Damaged { place: at, what: "envelope or head" }),
+            Look::Bad => return Err(JournalError::Damaged { place: at, what: "envelope or header" }),
             Look::Newer(newer) => return Err(JournalError::newer(&self.segments.path(at.segment), newer)),
         };
         if head.info.name != *name {
@@ -204,7 +201,7 @@ fn length_of(place: Place, range: &Range<u64>) -> usize {
     usize::try_from(range.end - range.start).expect("a record's length fits in memory")
 }
 
-/// Judges envelope, name and head at an offset of a segment.
+/// Decodes and verifies the envelope, name and header at a segment offset.
 pub(crate) fn look_at_head(key: &SegmentKey, offset: u64, front: &Bytes) -> Look<RecordHead> {
     let envelope = match Envelope::decode(front, key, offset) {
         Look::Sound(envelope) => envelope,

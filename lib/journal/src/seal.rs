@@ -1,12 +1,12 @@
-//! Sealing: the footer is written behind the last record, the file is cut behind the footer, and both are made durable.
+//! Seals a segment: writes the footer after the last record, truncates the file there and syncs it.
 //!
 //! ```text
 //! | header | group | group | ...           | preallocated |
 //! | header | group | group | ... | footer |
 //! ```
 //!
-//! The footer goes where room was reserved for it, before the rest is given back: sealing never asks for space. A crash
-//! in between leaves no footer at the end of the file, and so a segment that is scanned and sealed again.
+//! The footer goes into preallocated space before the rest is freed, so sealing needs no free space. After a crash in
+//! between, the file does not end in a footer and is scanned and sealed again.
 
 use std::io;
 
@@ -16,7 +16,7 @@ use crate::files::File;
 use crate::format::{Entry, Footer, SegmentKey};
 use crate::options::OwnerKind;
 
-/// Seals a segment whose records end at `end`; says how long the file is then.
+/// Seals a segment whose records end at `end`, and returns the new file length.
 pub(crate) fn seal(
     file: &dyn File,
     key: SegmentKey,

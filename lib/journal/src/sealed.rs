@@ -1,4 +1,4 @@
-//! What a sealed segment says of itself: its footer, and which of the records listed there are there still.
+//! Reads the footer of a sealed segment and checks which of its records still exist.
 
 use std::io;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use crate::format::{
 use crate::options::Options;
 use crate::reader::look_at_head;
 
-/// Reads the footer with which a file of this length ends. `Look::Bad` where there is none: then the segment is to be
-/// scanned. So it is after an error, but then there may well be one, and nothing may be written where it could be.
+/// Returns `Decoded::Invalid` if the file has no footer. After an I/O error a footer may exist, so the caller must not
+/// overwrite its position.
 pub(crate) fn read_footer(file: &dyn File, ordinal: u32, length: u64) -> io::Result<Look<Footer>> {
-    // A footer may make a segment longer than it was allocated, but never twice as long.
+    // A footer can extend a segment beyond its allocation, but never to twice the size.
     if length < 2 * BLOCK_BYTES || !length.is_multiple_of(BLOCK_BYTES) || length > 2 * Options::SEGMENT_BYTES_MAX {
         return Ok(Look::Bad);
     }
@@ -27,17 +27,17 @@ pub(crate) fn read_footer(file: &dyn File, ordinal: u32, length: u64) -> io::Res
     Ok(Footer::decode(&bytes, ordinal, start))
 }
 
-/// What the filesystem's word about holes is worth.
+/// Whether holes can be used to detect deleted records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Holes {
-    /// It punches: a record without a hole in its place is there, and no read is needed to know it.
+    /// A large record that is not in a hole is live, without reading it.
     Tell,
-    /// It cannot punch: what is gone was overwritten with zeros, which count as data like any other.
+    /// Deleted records were overwritten with zeros, which are not holes.
     Nothing,
 }
 
 impl Holes {
-    /// Asks the filesystem of a file, by punching behind the file's end: where that is supported it changes nothing.
+    /// Probes by punching past the end of the file, which has no effect.
     pub fn of(file: &dyn File, length: u64) -> io::Result<Self> {
         match file.punch(length.next_multiple_of(BLOCK_BYTES), BLOCK_BYTES) {
             Ok(()) => Ok(Self::Tell),
@@ -48,22 +48,19 @@ impl Holes {
     }
 }
 
-/// What became of a record that a footer lists.
+/// The current state of a record listed in a footer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Presence {
-    /// As far as anybody looked.
     There,
-    /// Punched.
     Gone,
-    /// Its envelope or head is not what was written: where records are overwritten to delete them, a crash may leave half
-    /// of that.
+    /// The envelope or header is corrupt, for example because a crash tore the write that zeroed it.
     Damaged,
 }
 
-/// Asks for the records that a footer lists, in its order.
+/// Checks the records of a footer, in order.
 pub(crate) struct RollCall<'a> {
     file: &'a dyn File,
-    /// The block that was read last, and whether it could be: small records share it.
+    /// The last block read, or `None` for its data if the read failed. Small records share it.
     block: Option<(u64, Option<Bytes>)>,
 }
 
@@ -72,8 +69,8 @@ impl<'a> RollCall<'a> {
         Self { file, block: None }
     }
 
-    /// Whether a record has not been punched. Asks the filesystem for holes, which costs no read; where it cannot tell, and
-    /// of small records, whose neighbours may live, the header is read, and judged while it is at hand.
+    /// Checks whether a record was punched. Large records need only `SEEK_DATA`. For small records, or without hole
+    /// support, the header is read and verified.
     pub fn presence(&mut self, key: &SegmentKey, entry: &Entry, holes: Holes) -> io::Result<Presence> {
         let (Some(info), EntryKind::Record) = (entry.info(key.ordinal), entry.kind) else { return Ok(Presence::Gone) };
         if holes == Holes::Tell && !is_small(entry.length) {
@@ -84,18 +81,18 @@ impl<'a> RollCall<'a> {
                 Err(error) => return Err(error),
             }
         }
-        // A footer's checksum vouches for the length; a head is at most 1 MiB.
-        let front_bytes = usize::try_from(info.body_start).expect("a head is shorter than memory");
+        // The footer's checksum covers the length, and a header is at most 1 MiB.
+        let front_bytes = usize::try_from(info.body_start).expect("the header length fits in usize");
         Ok(match look_at_head(key, entry.offset, &self.front(entry, front_bytes)?) {
             Look::Sound(head) if head.info == info => Presence::There,
             Look::Zero => Presence::Gone,
-            // A later release's record under this release's footer is not this place's to judge: its reader will.
+            // A record of a newer version is reported when it is read.
             Look::Newer(_) => Presence::There,
             Look::Sound(_) | Look::Bad => Presence::Damaged,
         })
     }
 
-    /// So many of a record's first bytes. Of small ones each block is read once.
+    /// Reads the first bytes of a record. Shared blocks are read only once.
     fn front(&mut self, entry: &Entry, bytes: usize) -> io::Result<Bytes> {
         if !is_small(entry.length) {
             let mut front = vec![0; bytes];
@@ -114,19 +111,19 @@ impl<'a> RollCall<'a> {
                 block
             }
         };
-        let Some(block) = block else { return Err(io::Error::other("its block could not be read")) };
+        let Some(block) = block else { return Err(io::Error::other("the record's block could not be read")) };
         let at = (entry.offset - begin) as usize;
         Ok(block.slice(at..at + bytes))
     }
 }
 
-/// Whether every record of a sealed segment is gone, by its own word. Asked before a segment is removed: figures alone
-/// may not cost a record.
+/// Verifies on disk that all records of a sealed segment are deleted. The in-memory counts alone are not trusted to
+/// remove a segment.
 pub(crate) fn is_empty(file: &Arc<dyn File>, ordinal: u32) -> io::Result<bool> {
     let Look::Sound(footer) = read_footer(&**file, ordinal, file.len()?)? else { return Ok(false) };
     let mut roll = RollCall::new(&**file);
     for entry in footer.entries.iter().filter(|entry| entry.kind == EntryKind::Record) {
-        // The header is read and not the filesystem asked: where a record could only be overwritten, there is no hole.
+        // Read the envelope, because a record that was deleted by overwriting leaves no hole.
         if Envelope::peek(&roll.front(entry, ENVELOPE_BYTES)?) != Look::Zero {
             return Ok(false);
         }

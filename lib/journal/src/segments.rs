@@ -1,5 +1,4 @@
-//! The segments of a journal as its readers and its writer share them: which there are, what they hold, and those that
-//! are open.
+//! The table of segments shared by the readers and the writer, with space accounting and a cache of open files.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
@@ -11,7 +10,7 @@ use crate::format::{SegmentKey, segment_file_name};
 use crate::place::Place;
 use crate::usage::Usage;
 
-/// What a segment holds. The file is `length` long; everything before `end` was written.
+/// Space accounting for one segment. `length` is the file's length, and `end` the end of the written part.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Counts {
     pub length: u64,
@@ -20,12 +19,12 @@ pub(crate) struct Counts {
     pub live_bytes: u64,
     pub punched_bytes: u64,
     pub damaged_bytes: u64,
-    /// Has its footer, so nothing more is written to it and it goes when its last record does.
+    /// A sealed segment receives no more appends and is removed with its last record.
     pub sealed: bool,
 }
 
 impl Counts {
-    /// A record that was taken for sound turned out not to be, and its blocks cannot be given back.
+    /// Reclassifies a live record as damaged.
     pub fn give_up(&mut self, stored_bytes: u64) {
         if self.live_records > 0 && self.live_bytes >= stored_bytes {
             self.live_records -= 1;
@@ -51,7 +50,7 @@ impl Segment {
     }
 }
 
-/// Shared by every reader and the writer. Locks are held for look-ups only, never across a system call.
+/// Locks are never held across a system call.
 #[derive(Debug)]
 pub(crate) struct Segments {
     pub files: Arc<dyn Files>,
@@ -76,10 +75,10 @@ impl Segments {
 
     pub fn insert(&self, segment: Arc<Segment>) {
         let before = self.table.write().unwrap_or_else(PoisonError::into_inner).insert(segment.key.ordinal, segment);
-        assert!(before.is_none(), "an ordinal names one segment for ever");
+        assert!(before.is_none(), "ordinals are not reused");
     }
 
-    /// Forgets a segment. Readers that hold its file may finish.
+    /// Removes a segment from the table. Reads that already hold its file can finish.
     pub fn take(&self, ordinal: u32) -> Option<Arc<Segment>> {
         let segment = self.table.write().unwrap_or_else(PoisonError::into_inner).remove(&ordinal);
         self.open_files().files.remove(&ordinal);
@@ -95,7 +94,7 @@ impl Segments {
         for segment in self.table.read().unwrap_or_else(PoisonError::into_inner).values() {
             let counts = *segment.counts();
             let held = counts.live_bytes + counts.punched_bytes + counts.damaged_bytes;
-            assert!(held <= counts.end && counts.end <= counts.length, "a segment holds no more than it is long");
+            assert!(held <= counts.end && counts.end <= counts.length, "segment accounting is within its length");
             usage.segments += 1;
             usage.length_bytes += counts.length;
             usage.live_records += counts.live_records;
@@ -108,7 +107,7 @@ impl Segments {
         usage
     }
 
-    /// The segment of a place and its file, opened when it is not.
+    /// Returns a location's segment and file, opening the file if necessary.
     pub fn file(&self, place: Place) -> Result<(Arc<Segment>, Arc<dyn File>), JournalError> {
         let segment = self.get(place.segment).ok_or(JournalError::Gone(place))?;
         if let Some(file) = self.open_files().get(place.segment) {
@@ -117,7 +116,7 @@ impl Segments {
         let path = self.path(place.segment);
         let file = match self.files.open(&path) {
             Ok(file) => file,
-            // It was removed between the two look-ups.
+            // The segment was removed concurrently.
             Err(_) if self.get(place.segment).is_none() => return Err(JournalError::Gone(place)),
             Err(source) => return Err(JournalError::io("open", &path, source)),
         };
@@ -125,18 +124,18 @@ impl Segments {
         Ok((segment, file))
     }
 
-    /// As [`Self::file`], only if no system call is needed for it.
+    /// Like [`Self::file`], but only if the file is already open.
     pub fn file_if_open(&self, ordinal: u32) -> Option<(Arc<Segment>, Arc<dyn File>)> {
         let segment = self.get(ordinal)?;
         let file = self.open_files().get(ordinal)?;
         Some((segment, file))
     }
 
-    /// Keeps the file of a segment at hand.
+    /// Adds a file to the cache.
     pub fn keep_open(&self, ordinal: u32, file: Arc<dyn File>) {
-        // What is pushed out is closed behind the lock.
+        // Close the evicted file after the lock is released.
         let _closed = self.open_files().insert(ordinal, file);
-        // Removed while a reader opened it: an open file keeps its blocks from the filesystem.
+        // The segment may have been removed while a reader opened it. An open file would keep its blocks allocated.
         if self.get(ordinal).is_none() {
             self.open_files().files.remove(&ordinal);
         }
@@ -147,8 +146,7 @@ impl Segments {
     }
 }
 
-/// The files that are open, the least recently used one pushed out by the next: a drive may have more segments than a
-/// process may have descriptors.
+/// An LRU cache of open files, because a drive can have more segments than the process has descriptors.
 #[derive(Debug)]
 struct OpenFiles {
     max: usize,
@@ -184,7 +182,7 @@ mod tests {
     use crate::files::faulty::{FaultPlan, FaultyFiles};
 
     #[test]
-    fn a_reader_that_was_slow_to_open_a_file_keeps_none_of_a_segment_that_is_gone() {
+    fn removed_segment_is_not_cached_by_slow_reader() {
         let files = FaultyFiles::new(1, FaultPlan::default());
         files.create_dir_all(Path::new("/journal")).unwrap();
         let segments = Segments::new(files.shared(), PathBuf::from("/journal"), 4);

@@ -1,11 +1,12 @@
-//! Records that lie side by side and go together: one hole for all of them.
+//! Deletes adjacent records with a single hole.
 //!
 //! ```text
-//! | header | lives | header | doomed | header | doomed | doomed | header | lives | footer |
-//!                           '------------ one hole -------------'
+//! | header | live | header | delete | header | delete | delete | header | live | footer |
+//!                          '------------ one hole -------------'
 //! ```
-//! Only in sealed segments. Their footer vouches for each name, so no record is read, and for nothing living between two that it
-//! lists. A header goes only with all of its group. See `docs/adr/0052-neighbours-are-deleted-with-one-hole.md`.
+//!
+//! This applies only to sealed segments. The footer confirms each name without reading the record, and proves that no
+//! live record is between two consecutive entries. A group header is punched only with its whole group. See ADR 0052.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,20 +20,20 @@ use crate::place::Place;
 use crate::sealed::{Holes, Presence, RollCall, read_footer};
 use crate::segments::Segments;
 
-/// The longest hole for several records: appends wait while it is made.
+/// Limits the hole, because appends wait while it is punched.
 const STRETCH_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// Records that are to be deleted, by where they are believed to be.
+/// Records to delete, by their expected location.
 pub type Doomed = BTreeMap<Place, RecordName>;
 
-/// Two or more records, proven to have their names and to follow each other.
+/// Two or more adjacent records whose names were verified.
 #[derive(Debug)]
 pub struct Stretch {
     places: Vec<Place>,
 }
 
 impl Stretch {
-    /// Of its records, in order.
+    /// In offset order.
     pub fn places(&self) -> &[Place] {
         &self.places
     }
@@ -42,29 +43,27 @@ impl Stretch {
     }
 }
 
-/// Finds stretches.
 #[derive(Debug, Default)]
 pub(crate) struct Stretches {
-    /// The one that was read last: the next stretch is likely to be in the same segment.
+    /// The last footer read. The next batch is usually in the same segment.
     footer: Option<Footer>,
-    /// Segments in which none is looked for any more. A disk may take seconds to fail at a footer, and appends wait meanwhile.
+    /// Segments that are no longer searched. A failing footer read can block appends for seconds.
     barren: BTreeSet<u32>,
 }
 
 impl Stretches {
-    /// See [`crate::Journal::stretch_around`].
+    /// See [`crate::Journal::find_punch_batch`].
     pub fn around(&mut self, segments: &Segments, place: Place, doomed: &Doomed) -> Option<Stretch> {
         if !may_join(segments, place) || !has_company(place, doomed) || self.barren.contains(&place.segment) {
             return None;
         }
         self.look(segments, place, doomed).unwrap_or_else(|error| {
-            tracing::warn!(segment = place.segment, %error, "the records of a segment are deleted one by one");
+            tracing::warn!(segment = place.segment, %error, "cannot read the segment footer; its records will be deleted individually");
             self.barren.insert(place.segment);
             None
         })
     }
 
-    /// A segment was removed.
     pub fn forget(&mut self, ordinal: u32) {
         self.barren.remove(&ordinal);
         self.footer.take_if(|footer| footer.trailer.key.ordinal == ordinal);
@@ -84,13 +83,13 @@ impl Stretches {
     }
 }
 
-/// Whether a record is of the kind that stretches are made of.
+/// Whether a record is eligible for a batch.
 pub(crate) fn may_join(segments: &Segments, place: Place) -> bool {
     let is_sealed = || segments.get(place.segment).is_some_and(|segment| segment.counts().sealed);
     !is_small(place.length) && place.length < STRETCH_BYTES_MAX && is_sealed()
 }
 
-/// Whether it is worth reading a footer: another of the doomed lies no further away than most headers are long.
+/// Whether another candidate is within one group header's distance, which makes reading the footer worthwhile.
 pub(crate) fn has_company(place: Place, doomed: &Doomed) -> bool {
     let follow =
         |first: Place, second: Place| first.segment == second.segment && second.offset <= first.end() + BLOCK_BYTES;
@@ -98,7 +97,7 @@ pub(crate) fn has_company(place: Place, doomed: &Doomed) -> bool {
         || doomed.range(place..).nth(1).is_some_and(|(&behind, _)| follow(place, behind))
 }
 
-/// None where the filesystem makes no holes.
+/// Returns `None` if the filesystem cannot punch holes.
 fn footer_for_holes(file: &dyn File, key: &SegmentKey) -> io::Result<Option<Footer>> {
     let length = file.len()?;
     if Holes::of(file, length)? == Holes::Nothing {
@@ -106,7 +105,7 @@ fn footer_for_holes(file: &dyn File, key: &SegmentKey) -> io::Result<Option<Foot
     }
     match read_footer(file, key.ordinal, length)? {
         Look::Sound(footer) if footer.trailer.key == *key => Ok(Some(footer)),
-        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "it is not what was written")),
+        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "the footer is corrupt")),
     }
 }
 
@@ -133,7 +132,7 @@ fn listed_around(file: &dyn File, footer: &Footer, place: Place, doomed: &Doomed
         last += 1;
     }
     let begins_a_group = |n: &usize| listed.get(*n).is_none_or(|entry| entry.offset > listed[n - 1].end());
-    // Where it ends inside a group, that group keeps its header: only one side of it goes now.
+    // If the batch ends inside a group, that group must keep its header, so only one side of the header is punched now.
     match (first + 1..=last + 1).rfind(begins_a_group) {
         Some(group) if at < group => last = group - 1,
         Some(group) => first = group,

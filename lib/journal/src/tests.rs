@@ -1,4 +1,4 @@
-//! The engine over the faulty filesystem: what was acknowledged is there and equal, what is torn is never served.
+//! Helpers for journal tests on the simulated filesystem.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -41,12 +41,12 @@ pub(crate) fn name(number: u64) -> RecordName {
     RecordName::new(&number.to_be_bytes())
 }
 
-/// The body that belongs to a number, in two parts.
+/// A deterministic body for a record number.
 pub(crate) fn body(number: u64, length: usize) -> Vec<u8> {
     (0..length as u64).map(|at| (number.wrapping_mul(31).wrapping_add(at * 7 + at / 251)) as u8).collect()
 }
 
-/// A record whose head says how its body is checked, as an owner's does.
+/// A record whose header is the hash of its body.
 pub(crate) fn append(number: u64, length: usize) -> Append {
     let body = Bytes::from(body(number, length));
     let head = Bytes::copy_from_slice(blake3::hash(&body).as_bytes());
@@ -54,7 +54,7 @@ pub(crate) fn append(number: u64, length: usize) -> Append {
     Append::new(name(number), head, vec![body.slice(..middle), body.slice(middle..)])
 }
 
-/// Remembers everything that it is told.
+/// Records all recovery callbacks.
 #[derive(Debug, Default)]
 pub(crate) struct Witness {
     pub found: BTreeMap<RecordName, RecordInfo>,
@@ -105,7 +105,7 @@ pub(crate) fn open(files: &FaultyFiles) -> (Journal, Recovery, Witness) {
     try_open(files, options(1, 1 << 20)).unwrap()
 }
 
-/// The journal's figures add up, and are what the filesystem says.
+/// Checks that the usage figures add up and match the filesystem.
 pub(crate) fn check_usage(journal: &Journal, files: &FaultyFiles) {
     let usage = journal.usage();
     let parts = usage.live_bytes + usage.punched_bytes + usage.damaged_bytes + usage.overhead_bytes;
@@ -122,7 +122,7 @@ pub(crate) fn segment_file(files: &FaultyFiles, ordinal: u32) -> Arc<dyn crate::
     crate::Files::open(files, &segment_path(ordinal)).unwrap()
 }
 
-/// Reads a record in every way there is, and compares.
+/// Checks a record through every read method.
 pub(crate) fn check_record(journal: &Journal, place: Place, number: u64, length: usize) {
     let reader = journal.reader();
     let expected = body(number, length);

@@ -1,29 +1,26 @@
-//! Where a journal's bytes are: the figures that an owner's ledger is checked against.
+//! Space accounting for a journal, against which an owner's ledger is checked.
 
-/// Bytes and records of a journal. Always: `length_bytes` = `live_bytes` + `punched_bytes` + `damaged_bytes` +
-/// `overhead_bytes` + `unused_bytes`; what the filesystem has given is `length_bytes` - `punched_bytes`.
+/// `length_bytes` is the sum of the live, punched, damaged, overhead and unused bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Usage {
-    /// Segments.
     pub segments: u64,
-    /// The lengths of their files.
+    /// The total length of the segment files.
     pub length_bytes: u64,
-    /// Records that are there.
     pub live_records: u64,
-    /// What these take, padding included; of a block that small records share, each its own part.
+    /// Space used by live records, including padding.
     pub live_bytes: u64,
-    /// What punched records gave back: whole blocks, and the headers inside stretches.
+    /// Space freed by punching, including group headers inside batches.
     pub punched_bytes: u64,
-    /// What damaged records take; given back with their segment.
+    /// Space used by damaged records. It is freed with their segment.
     pub damaged_bytes: u64,
-    /// What headers and footers take, and stretches between records that hold nothing, or nothing any more.
+    /// Headers, footers, gaps, and deleted records whose blocks could not be freed.
     pub overhead_bytes: u64,
-    /// Allocated, not yet written.
+    /// Preallocated but not yet written.
     pub unused_bytes: u64,
 }
 
 impl Usage {
-    /// What the filesystem has given.
+    /// The disk space that the journal occupies.
     pub fn allocated_bytes(&self) -> u64 {
         self.length_bytes - self.punched_bytes
     }

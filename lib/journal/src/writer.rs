@@ -1,22 +1,22 @@
-//! The writer: the only one that changes a journal. No threads in here.
+//! The single-threaded writer, which makes all changes to a journal.
 //!
-//! What must be durable before what may be said:
+//! Durability ordering:
 //!
 //! ```text
-//! a segment's first record    needs  create, allocate, header written, file synced, directory synced
-//! an append's place           needs  its group written, then synced, and every group before it
-//! the next group's named end  needs  the place of the one before to have been given out
-//! a segment's footer          needs  all its groups and punches synced
-//! the next segment            needs  the footer synced
-//! the clean mark              needs  all of that
+//! a segment's first record    requires  create, allocate, header written, file synced, directory synced
+//! acknowledging an append     requires  its group and all earlier groups written and synced
+//! a group's durable end       requires  the previous group acknowledged
+//! a segment's footer          requires  all its groups and punches synced
+//! the next segment            requires  the footer synced
+//! the clean shutdown marker   requires  all of the above
 //! ```
 //!
-//! Zeros are written ahead where small groups follow each other. What is merely allocated is turned into data by the
-//! filesystem when it is first synced, which costs an entry in the filesystem's own log for each group, twice the time of
-//! the sync itself; what was written once is only written over. See `docs/adr/0023-what-a-sync-costs.md`.
+//! Space ahead of consecutive small groups is zero-filled. The first sync of preallocated, unwritten blocks also
+//! commits the filesystem's own journal, which costs twice as much as the data sync; overwriting written blocks does
+//! not. See ADR 0023.
 //!
-//! After a write or a sync that failed, nobody knows what the device has, and asking again proves nothing: the writer is
-//! poisoned and acknowledges nothing more. Only a new start, which reads past the page cache, finds out.
+//! After a failed write or sync, the state of the device is unknown and a retry proves nothing. The writer is then
+//! poisoned until recovery has read the segment with direct I/O.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -43,37 +43,35 @@ use crate::sealed::{is_empty, read_footer};
 use crate::segments::{Counts, Segment, Segments};
 use crate::stretch::{Doomed, Stretch, Stretches};
 
-/// The most records in one group: bounds the header that recovery reads.
+/// Bounds the size of a group header.
 pub const GROUP_RECORDS_MAX: usize = 1024;
 
-/// The most bytes in one group, unless a single record is longer: bounds how long the first waits for the last.
+/// Bounds the latency of a group's first record. A single record may be larger.
 pub const GROUP_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// The most records in one segment: bounds the list that is kept of them here, and the footer that every start reads.
-/// (Where each had a block of its own, the longest segment held no more.)
+/// Bounds the in-memory entry list and the footer that recovery reads.
 const SEGMENT_RECORDS_MAX: usize = 64 * 1024;
 
-/// Zeros are written ahead of groups up to this length. A longer one would pay for the second writing of its bytes more
-/// than it gains.
+/// Groups up to this size trigger zero-fill. For larger ones, writing the blocks twice costs more than it saves.
 const AHEAD_OF_BYTES_MAX: u64 = 16 * 1024;
 
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
-/// The segment that is written to.
+/// The segment that receives appends.
 #[derive(Debug)]
 pub(crate) struct Active {
     pub segment: Arc<Segment>,
     pub file: Arc<dyn File>,
-    /// Where the next group begins.
+    /// The offset of the next group.
     pub end: u64,
-    /// Up to where zeros were written ahead of it.
+    /// The end of the zero-filled range.
     pub ahead_end: u64,
-    /// Whether the last group was a small one: then the next is likely to be.
+    /// Whether the last group was small, which predicts the next.
     pub after_small: bool,
-    /// Of every record written here, for the footer.
+    /// The entries for the footer.
     pub entries: Vec<Entry>,
     pub entries_bytes: usize,
-    /// Whether the last thing written is a clean mark.
+    /// Whether the last group is a clean shutdown marker.
     pub clean: bool,
 }
 
@@ -87,9 +85,9 @@ impl Active {
         self.segment.counts().length
     }
 
-    /// Has the footer say that a record is gone.
+    /// Marks a record as deleted for the footer.
     fn punched(&mut self, place: Place) {
-        // What recovery did not believe is not listed, or not as a record, and stays so.
+        // A record that recovery rejected is missing or damaged in the list, and stays so.
         if let Ok(at) = self.entries.binary_search_by_key(&place.offset, |entry| entry.offset)
             && self.entries[at].kind == EntryKind::Record
         {
@@ -97,25 +95,24 @@ impl Active {
         }
     }
 
-    /// Whether a group that begins here and ends at `group_end` is one of those that gain by zeros.
+    /// Whether the next group, ending at `group_end`, benefits from zero-fill.
     fn is_small(&self, group_end: u64) -> bool {
         group_end - self.end <= AHEAD_OF_BYTES_MAX
     }
 
-    /// Up to where zeros are to be written behind a group that ends at `group_end`, where that is worth it now. Behind a
-    /// small group among long ones it is not: the next would write over them.
+    /// The end of the range to zero-fill after this group, if any. A small group among large ones gets none.
     fn ahead(&self, group_end: u64, ahead_bytes: u64) -> Option<u64> {
         let small = self.after_small && self.is_small(group_end);
         let ahead_end = (group_end + ahead_bytes).min(self.length());
         (small && group_end > self.ahead_end && ahead_end > group_end).then_some(ahead_end)
     }
 
-    /// Whether so much more fits, with the footer that is due at the end.
+    /// Whether a group fits, leaving space for the footer.
     fn has_room(&self, group_bytes: u64, entries_bytes: usize) -> bool {
         self.end + group_bytes + Footer::stored_bytes(self.entries_bytes + entries_bytes) <= self.length()
     }
 
-    /// How many of the queue's first records fit into one group here.
+    /// The number of records at the front of the queue that fit in one group.
     fn fitting(&self, queue: &VecDeque<Append>) -> usize {
         let count_max = queue.len().min(GROUP_RECORDS_MAX).min(SEGMENT_RECORDS_MAX.saturating_sub(self.entries.len()));
         let (mut entries_bytes, mut records_bytes) = (0, 0);
@@ -169,7 +166,7 @@ impl Writer {
         }
     }
 
-    /// The longest record, padding included, that a new segment can hold beside header, group header and footer.
+    /// The largest record, including padding, that fits in a new segment.
     pub fn record_bytes_max(&self) -> u64 {
         self.options.record_bytes_max()
     }
@@ -182,9 +179,8 @@ impl Writer {
         &*self.options.clock
     }
 
-    /// Writes and syncs as many of the queue's first records as fit into one group, takes them off the queue and says
-    /// where they are. At least one, or an error: then the queue is as it was, except that nothing is known of a group
-    /// whose write or sync failed.
+    /// Commits one group of at least one record from the front of the queue and returns the locations. On error the
+    /// queue is unchanged, unless the write or sync failed; that group's outcome is unknown.
     pub fn append_some(&mut self, queue: &mut VecDeque<Append>) -> Result<Vec<Place>, JournalError> {
         self.check_sound()?;
         let first = queue.front().expect("there is something to append");
@@ -202,7 +198,7 @@ impl Writer {
         self.write_group(&appends, false)
     }
 
-    /// Ends the active segment or marks it clean, so that the next start finds nothing in flight.
+    /// Writes the clean shutdown marker, or seals the segment if the marker does not fit.
     pub fn close(&mut self) -> Result<(), JournalError> {
         self.sync()?;
         match &self.active {
@@ -217,7 +213,7 @@ impl Writer {
         }
     }
 
-    /// Makes punches durable that were not yet. Appends are durable from the moment they have a place.
+    /// Makes all punches durable.
     pub fn sync(&mut self) -> Result<(), JournalError> {
         self.check_sound()?;
         while let Some(&ordinal) = self.punched.first() {
@@ -228,7 +224,7 @@ impl Writer {
                     }
                 }
                 Err(JournalError::Gone(_)) => {}
-                // This one and all behind it are still to be synced.
+                // This segment and the later ones remain to be synced.
                 Err(error) => return Err(error),
             }
             self.punched.remove(&ordinal);
@@ -236,15 +232,14 @@ impl Writer {
         Ok(())
     }
 
-    /// Reads the record's header again, asserts its name, and gives its blocks back. `Ok(false)` when it was gone. Of a
-    /// record whose header is damaged the segment's own list is asked for the name.
+    /// See [`crate::Journal::punch`].
     pub fn punch(&mut self, place: Place, expected: &RecordName) -> Result<bool, JournalError> {
         self.check_sound()?;
         let read = Reader::new(self.segments.clone()).read_head(place, expected);
         let (segment, file) = match read {
             Ok(_) => self.segments.file(place)?,
             Err(JournalError::Gone(_)) => return Ok(false),
-            // The record cannot say any more whose it is; its segment can.
+            // The record's own name is unreadable, so check it against the segment's index.
             Err(error @ JournalError::Damaged { .. }) => {
                 let (segment, file) = self.segments.file(place)?;
                 if !self.is_listed(&file, place, expected) {
@@ -256,7 +251,7 @@ impl Writer {
             Err(error) => return Err(error),
         };
         let failed = |source| JournalError::io("punch", &self.segments.path(place.segment), source);
-        // Whatever comes of it: a write that fails may have been done all the same.
+        // Mark the segment first, because a failed write may still take effect.
         self.punched.insert(place.segment);
         let given_back = punch(&*file, &segment.key, place).map_err(failed)?;
         if let Some(active) = self.active.as_mut().filter(|active| active.segment.key.ordinal == place.segment) {
@@ -266,12 +261,12 @@ impl Writer {
         Ok(true)
     }
 
-    /// See [`crate::Journal::stretch_around`].
+    /// See [`crate::Journal::find_punch_batch`].
     pub fn stretch_around(&mut self, place: Place, doomed: &Doomed) -> Option<Stretch> {
         self.stretches.around(&self.segments, place, doomed)
     }
 
-    /// See [`crate::Journal::punch_stretch`].
+    /// See [`crate::Journal::punch_batch`].
     pub fn punch_stretch(&mut self, stretch: &Stretch) -> Result<(), JournalError> {
         self.check_sound()?;
         let (segment, file) = match self.segments.file(stretch.places()[0]) {
@@ -292,10 +287,10 @@ impl Writer {
         Ok(())
     }
 
-    /// Takes records that were punched out of their segment's figures, and removes it if they were its last.
+    /// Updates the accounting for punched records, and removes a sealed segment that is now empty.
     fn count_out(&mut self, segment: &Segment, file: &Arc<dyn File>, places: &[Place], given_back: u64) {
         let seems_empty = {
-            // A record that recovery did not believe was never counted: figures may be one off until the next start.
+            // A record that recovery rejected was never counted, so the counts may be low until the next start.
             let mut counts = segment.counts();
             counts.live_records = counts.live_records.saturating_sub(places.len() as u64);
             counts.live_bytes = counts.live_bytes.saturating_sub(places.iter().map(Place::stored_bytes).sum());
@@ -303,9 +298,9 @@ impl Writer {
             counts.punched_bytes = (counts.punched_bytes + given_back).min(counts.end.saturating_sub(held_bytes));
             counts.sealed && counts.live_records == 0
         };
-        // They are gone whatever comes now: an error would have the owner list them again.
+        // The records are deleted regardless. Returning an error would make the owner index them again.
         if seems_empty && let Err(error) = self.remove_if_empty(file, segment.key.ordinal) {
-            tracing::warn!(%error, "a segment without records is left to the next start");
+            tracing::warn!(%error, "failed to remove an empty segment; it will be removed at the next start");
         }
     }
 
@@ -317,7 +312,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Whether a segment's own list has a record of this name at a place: what was written here, or a footer.
+    /// Whether the active entry list or the footer has this record at this location.
     fn is_listed(&self, file: &Arc<dyn File>, place: Place, expected: &RecordName) -> bool {
         let is_it = |entry: &Entry| {
             entry.kind == EntryKind::Record
@@ -333,8 +328,7 @@ impl Writer {
         }
     }
 
-    /// Removes whole segments, whatever they hold, and makes that durable. The active one and those that are not there
-    /// are passed over. Says how many were removed.
+    /// Durably removes segments, skipping the active one and missing ones. Returns the number removed.
     pub fn remove_segments(&mut self, ordinals: &[u32]) -> Result<usize, JournalError> {
         self.check_sound()?;
         let active = self.active.as_ref().map(|active| active.segment.key.ordinal);
@@ -344,7 +338,7 @@ impl Writer {
                 continue;
             }
             let path = self.segments.path(ordinal);
-            // While removing fails, the segment is still there and served.
+            // If removal fails, the segment remains readable.
             self.segments.files.remove(&path).map_err(|source| JournalError::io("remove", &path, source))?;
             self.segments.take(ordinal);
             self.stretches.forget(ordinal);
@@ -357,19 +351,18 @@ impl Writer {
         Ok(removed)
     }
 
-    /// All segments below an ordinal.
     pub fn remove_segments_below(&mut self, ordinal: u32) -> Result<usize, JournalError> {
         let below: Vec<u32> = self.segments.ordinals().into_iter().filter(|&o| o < ordinal).collect();
         self.remove_segments(&below)
     }
 
-    /// One vectored write, one sync; only then places.
+    /// Writes a group with one vectored write and one sync.
     fn write_group(&mut self, appends: &[Append], clean: bool) -> Result<Vec<Place>, JournalError> {
         let written = self.options.clock.wall();
-        let active = self.active.as_mut().expect("whoever calls has made sure that a segment is active");
+        let active = self.active.as_mut().expect("the caller ensured an active segment");
         let key = active.segment.key;
         let entries_bytes: usize = appends.iter().map(|a| Entry::encoded_bytes(a.name.as_bytes().len())).sum();
-        // Up to where the group is filled, and where the next record may begin.
+        // `filled` is the end of the data so far, and `at` the earliest offset of the next record.
         let mut filled = active.end + Group::header_bytes(entries_bytes);
         let mut at = filled;
         let mut parts = Vec::with_capacity(1 + 3 * appends.len());
@@ -399,7 +392,7 @@ impl Writer {
             Group { offset: active.end, first_sequence: self.next_sequence, durable: self.durable, clean, entries };
         parts[0] = Bytes::from(group.encode(&key));
         assert_eq!(group.end(), end, "a group ends where its last record's last block does");
-        assert!(end <= active.length(), "a group lies inside its segment");
+        assert!(end <= active.length(), "the group fits in its segment");
         let ahead_end = if clean { None } else { active.ahead(end, self.options.ahead_bytes()) };
         let cached = end - group.offset <= self.options.cached_bytes_max;
         parts.extend(zeros(ahead_end.map_or(0, |ahead_end| ahead_end - end)));
@@ -415,7 +408,7 @@ impl Writer {
             return self.poison(operation, self.segments.path(key.ordinal), source);
         }
 
-        // Durable: from here on it may be told.
+        // The group is durable and can be acknowledged.
         active.after_small = active.is_small(end);
         active.end = end;
         active.ahead_end = ahead_end.unwrap_or(active.ahead_end);
@@ -435,8 +428,8 @@ impl Writer {
         Ok(places)
     }
 
-    /// Makes a new segment the active one. The old one is sealed only once there is room for the new one: until then
-    /// it still takes what fits. The new one holds at least a record of so many bytes.
+    /// Starts a new segment that fits a record of this size. The old one is sealed only if there is space for the new
+    /// one, so it can still accept smaller records.
     fn roll(&mut self, record_bytes: u64) -> Result<(), JournalError> {
         let segment_bytes = self.plan_segment(record_bytes)?;
         self.retire_active()?;
@@ -450,7 +443,7 @@ impl Writer {
 
     fn begin_segment(&mut self, segment_bytes: u64) -> Result<(), JournalError> {
         let ordinal = self.next_ordinal;
-        self.next_ordinal = ordinal.checked_add(1).expect("2^32 segments are more than any drive ever wrote");
+        self.next_ordinal = ordinal.checked_add(1).expect("segment ordinals do not overflow");
         let path = self.segments.path(ordinal);
         let file = match self.segments.files.create(&path) {
             Ok(file) => file,
@@ -466,7 +459,7 @@ impl Writer {
                 self.active = Some(Active::new(segment, file, BLOCK_BYTES, Vec::new(), false));
                 Ok(())
             }
-            // Nothing was written but an empty file: somebody else took the room between the question and the answer.
+            // Another program took the space after it was measured. Only an empty file was created.
             Err(("allocate", source)) if is_full(&source) => match self.segments.files.remove(&path) {
                 Ok(()) => Err(self.full(segment_bytes)),
                 Err(source) => self.poison("remove", path, source),
@@ -500,7 +493,8 @@ impl Writer {
     fn retire_active(&mut self) -> Result<(), JournalError> {
         let Some(active) = self.active.take() else { return Ok(()) };
         let key = active.segment.key;
-        // A footer that outlives the punches of which it speaks would deny a record that is there.
+        // Sync punches first. If the footer survived a crash and they did not, it would list an existing record as
+        // deleted.
         if self.punched.remove(&key.ordinal)
             && let Err(source) = active.file.sync_data()
         {
@@ -530,7 +524,7 @@ impl Writer {
         let there: BTreeSet<String> = entries.into_iter().map(|entry| entry.name).collect();
         if let Some(gone) = self.segments.ordinals().into_iter().find(|&it| !there.contains(&segment_file_name(it))) {
             let path = self.segments.path(gone);
-            return Err(JournalError::io("look for", &path, io::ErrorKind::NotFound.into()));
+            return Err(JournalError::io("find", &path, io::ErrorKind::NotFound.into()));
         }
         self.plan_segment(0).map(drop)
     }
@@ -538,7 +532,7 @@ impl Writer {
     /// The length of the next segment, if there is space for one that holds a record of this length.
     fn plan_segment(&self, record_bytes: u64) -> Result<u64, JournalError> {
         let Segments { files, dir, .. } = &*self.segments;
-        let space = files.space(dir).map_err(|source| JournalError::io("space of", dir, source))?;
+        let space = files.space(dir).map_err(|source| JournalError::io("get the free space of", dir, source))?;
         let free_bytes = space.available_bytes.saturating_sub(self.options.reserve_bytes);
         let segment_bytes =
             self.options.fitting_segment_bytes(self.segments.usage().live_bytes, record_bytes, free_bytes);
@@ -567,18 +561,17 @@ impl Writer {
 
     fn poison<T>(&mut self, operation: &'static str, path: PathBuf, source: io::Error) -> Result<T, JournalError> {
         let error = JournalError::io(operation, &path, source);
-        tracing::error!(%error, "the journal takes nothing more");
+        tracing::error!(%error, "journal I/O failed; it rejects writes until it is reopened. Check the drive");
         self.poisoned = Some(Arc::from(error.to_string()));
         Err(error)
     }
 }
 
-/// Zeros between two records, or behind the last, where there is room.
+/// Zeros for the gap between two offsets, if there is one.
 fn padding(from: u64, to: u64) -> Option<Bytes> {
     (from < to).then(|| Bytes::from_static(&ZEROS[..(to - from) as usize]))
 }
 
-/// So many zeros.
 fn zeros(length: u64) -> Vec<Bytes> {
     let step = ZEROS.len() as u64;
     let part = |n: u64| Bytes::from_static(&ZEROS[..(length - n * step).min(step) as usize]);

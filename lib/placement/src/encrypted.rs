@@ -1,7 +1,7 @@
-//! Extents as drives get them: encrypted, where they come with a key.
+//! Encrypts extents before they are written.
 //!
-//! The key of an extent is made from its name, and each attempt to place new bytes gives them another one. So they are encrypted anew each
-//! time, from what their writer sent, which is left as it is.
+//! An extent's key is derived from its id, and every write attempt assigns a new id. Each attempt therefore encrypts
+//! the original plaintext again.
 
 use bytes::Bytes;
 use cairn_core::{Buffers, DataKey, ExtentId};
@@ -15,7 +15,7 @@ fn encrypted(key: &DataKey, id: ExtentId, plain: &[u8]) -> Bytes {
     written.into_bytes()
 }
 
-/// The bytes of extents that are to be written under these names, in their order.
+/// Returns the data to store for each extent under the corresponding id.
 pub(crate) async fn as_written(pool: &CodingPool, pending: &[PendingExtent], ids: &[ExtentId]) -> Vec<Bytes> {
     let with_key = pending.iter().filter(|extent| extent.cipher.is_some());
     let bytes: usize = with_key.map(|extent| extent.data.len()).sum();
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_has_a_key_is_written_in_no_other_way_than_encrypted() {
+    async fn extents_with_key_are_always_encrypted() {
         let key = DataKey::draw(&*SeededEntropy::new(3));
         let pending = |cipher: Option<&DataKey>, length: usize| PendingExtent {
             id: None,
@@ -50,20 +50,20 @@ mod tests {
             data: Bytes::from(vec![7; length]),
             cipher: cipher.cloned(),
         };
-        // Short ones are encrypted where they are, long ones where coding runs.
+        // Small extents are encrypted inline, and large ones on the coding pool.
         let all =
             [pending(Some(&key), 100), pending(None, 100), pending(Some(&key), 100_000), pending(Some(&key), 1 << 20)];
         let names = |counter| [0, 1, 2, 3].map(|ordinal| name(counter, ordinal));
         let first = as_written(&CodingPool::per_core(), &all, &names(1)).await;
         let again = as_written(&CodingPool::per_core(), &all, &names(2)).await;
         for (at, extent) in all.iter().enumerate() {
-            assert_eq!(extent.data, vec![7; extent.data.len()], "what its writer sent is left as it is");
+            assert_eq!(extent.data, vec![7; extent.data.len()], "the plaintext is unchanged");
             let Some(key) = &extent.cipher else {
                 assert_eq!(first[at], extent.data);
                 continue;
             };
             assert_ne!(first[at], extent.data, "{at}");
-            assert_ne!(first[at], again[at], "another name, another stream");
+            assert_ne!(first[at], again[at], "a different id gives a different keystream");
             let mut plain = vec![0; extent.data.len()];
             key.apply(name(1, at as u16), 0, &first[at], &mut plain);
             assert_eq!(plain, extent.data);

@@ -1,16 +1,16 @@
-//! Where new stripes go, and how they are committed. Shared by everyone who writes: the gateway, which brings new objects,
-//! and the repair daemon, which moves positions and rewrites extents.
+//! Places, writes and commits new stripes, for the gateway (new objects) and for repair (moved chunks and rewritten
+//! extents).
 //!
 //! ```text
-//! rows (drives, nodes, profiles) -> layout, ring -> drives that take data now
+//! rows (drives, nodes, profiles) -> layout, ring -> usable drives
 //! extents -> stripe -> chunks durable on their drives -> [MakeStripe .. SettleStripe] in the log
 //! ```
 //!
-//! - [`topology`]: where data may go, by the log and by what this process knows of the drives
-//! - [`stripes`]: durable first, committed then: the order that makes a write safe
-//! - `encrypted`: what drives get of extents that come with a key
+//! - [`topology`]: the drives that may receive data, according to the log and to local health information
+//! - [`stripes`]: the write protocol, which makes chunks durable before committing them
+//! - `encrypt`: encryption of extents
 //!
-//! What is deliberately not here: how much memory a write may take, what an object is, and deciding that a drive is lost.
+//! Memory budgets, objects and the decision that a drive is lost belong to other crates.
 
 mod encrypted;
 pub mod stripes;
@@ -26,25 +26,24 @@ pub use topology::{Layout, Topology, Usable};
 /// A stripe could not be placed or committed.
 #[derive(Debug, thiserror::Error)]
 pub enum PlaceError {
-    /// Drives came and went under the write, or several stripes were refused together. Nothing happened: repeat it.
-    #[error("the drives changed under the write")]
+    /// The drives changed during the write, or several stripes were rejected together. Nothing was committed; retry.
+    #[error("the set of drives changed during the write")]
     Busy,
-    /// Too few drives take data for what the profile promises (invariant 9). An operator brings drives back.
-    #[error("too few drives take data")]
+    /// Too few drives are writable for the profile's parity (invariant 9). An operator must restore drives.
+    #[error("too few drives are writable for the storage profile")]
     TooFewDrives(#[source] Option<WriteStripeError>),
-    /// Too few drives have space. An operator deletes objects or adds drives.
+    /// An operator must delete objects or add drives.
     #[error("too few drives have free space")]
     Full,
-    /// What was written cannot be read again to be placed elsewhere. Repeat it.
-    #[error("what was written cannot be read again")]
+    /// Written chunks could not be read back to move them. Retry.
+    #[error("failed to read back the written stripe")]
     Unreadable(#[from] ReadStripeError),
-    /// Rows cannot be read. An operator looks at the node.
-    #[error("rows cannot be read")]
+    /// The local metadata store failed. An operator must check the node.
+    #[error("failed to read metadata")]
     Rows(#[from] RowError),
-    /// The log gave no answer: see there whether it may have happened.
+    /// The proposal failed. The inner error says whether it may have been committed.
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    /// The log refused a stripe.
-    #[error("the log refused a stripe: {0}")]
+    #[error("the metadata state machine rejected the stripe: {0}")]
     Refused(Refusal),
 }

@@ -1,13 +1,14 @@
-//! From extents in memory to stripes that the log names.
+//! The write protocol: turns extents in memory into stripes that are recorded in the log.
 //!
-//! The order is what makes an acknowledged write safe (invariant 4), and nothing here may change it:
+//! This order makes an acknowledged write durable (invariant 4) and must not change:
 //!
 //! ```text
-//! ticket -> encrypt, seal -> every chunk synced on its drive -> [MakeStripe .. SettleStripe] committed -> ticket dropped -> 200
+//! ticket -> encrypt, encode -> every chunk synced on its drive -> [MakeStripe .. SettleStripe] committed -> ticket dropped -> 200
 //! ```
 //!
-//! The ticket keeps the session's mark below the write's names until the outcome is known, so that nobody condemns chunks
-//! that may still be committed (invariant 7). What a failed attempt leaves on a drive is nobody's; the census finds it.
+//! The ticket holds the session's write watermark below the write's ids until the outcome is known, so that garbage
+//! collection cannot condemn chunks that may still be committed (invariant 7). The reconciliation scan finds the
+//! orphans of failed attempts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -31,40 +32,35 @@ use crate::PlaceError;
 use crate::encrypted;
 use crate::topology::{Layout, Topology, Usable};
 
-/// How often a stripe is built again because drives failed under it, each time with the geometry that the rest allows.
-/// Every failure takes a drive out of the next attempt, so a few are enough to get past any that the safety allows.
+/// Limits the retries after drive failures. Each retry excludes at least one more drive and uses the geometry that fits
+/// the rest, so a few suffice.
 const ATTEMPTS_MAX: usize = 4;
 
-/// Bytes on their way into a stripe.
+/// Data to be written as an extent.
 #[derive(Debug, Clone)]
 pub struct PendingExtent {
-    /// Its name, where it has one already and only its place changes; none for new bytes.
+    /// The id of an existing extent that is being moved, or `None` for new data.
     pub id: Option<ExtentId>,
-    /// The bucket of the object.
     pub bucket: BucketId,
-    /// Its key.
     pub key: ObjectKey,
-    /// The number of the part, for a part of an upload.
+    /// The part number, in a multipart upload.
     pub part: Option<u16>,
-    /// Which byte of the object, or of the part, is the first of these.
+    /// The extent's offset in the object or part.
     pub offset: u64,
-    /// The bytes; at least one, at most an extent's.
+    /// Between one byte and the maximum extent size.
     pub data: Bytes,
-    /// What they are encrypted with on their way. None are written as they are: in plain, or encrypted already where only their place
-    /// changes.
+    /// The encryption key. Without one the data is written as is: either plaintext, or ciphertext that is being moved.
     pub cipher: Option<DataKey>,
 }
 
-/// How the extents of a stripe came together, which decides how it is laid out.
+/// Whether a stripe holds many small extents or one large one. This selects the checksum block size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Packing {
-    /// Many small ones.
     Packed,
-    /// One large one.
     Large,
 }
 
-/// A stripe whose chunks are durable, and that the log does not know yet.
+/// A stripe whose chunks are durable but which is not yet committed to the log.
 #[derive(Debug)]
 pub struct Placed {
     ticket: WriteTicket,
@@ -73,28 +69,20 @@ pub struct Placed {
     profile: ProfileId,
 }
 
-/// Makes stripes. Cheap to share.
 #[derive(Debug)]
 pub struct Stripes {
-    /// Where they are committed.
     pub client: Client,
-    /// Where they may go.
     pub topology: Topology,
-    /// The clock that dates chunks.
     pub clock: Arc<dyn Clock>,
-    /// Where coding runs.
     pub pool: CodingPool,
-    /// The drives.
     pub drives: Arc<Drives>,
-    /// Puts chunks on drives.
     pub writer: StripeWriter,
-    /// Reads them, for positions that have to be placed anew.
+    /// Reads back chunks that must move before the commit.
     pub reader: StripeReader,
     last_geometry: Mutex<BTreeMap<ProfileId, Geometry>>,
 }
 
 impl Stripes {
-    /// Stripes on these drives, committed by this client.
     pub fn new(
         client: Client,
         drives: Arc<Drives>,
@@ -107,11 +95,10 @@ impl Stripes {
         Self { client, topology, clock, pool, drives, writer, reader, last_geometry: Mutex::default() }
     }
 
-    /// What a write of so many bytes takes in memory: the bytes and their parity, by the geometry of the profile's stripe before.
-    /// Drives come and go seldom, and asking all of them costs more than a small object.
+    /// Estimates the memory that a write needs for data and parity. It uses the geometry of the profile's previous
+    /// stripe, because drives rarely change and checking them all costs more than a small write.
     ///
-    /// Where too few drives take data this is a guess like any other, and no refusal: that is [`Self::place`]'s to say, and
-    /// some writes need no drive at all, since their bytes stand in the metadata for now.
+    /// Too few drives is not an error here. [`Self::place`] decides that, and inline extents need no drives.
     pub fn footprint(&self, profile: ProfileId, bytes: u64) -> Result<u64, RowError> {
         let known = || self.last_geometry.lock().unwrap_or_else(PoisonError::into_inner);
         let last = known().get(&profile).copied();
@@ -122,14 +109,14 @@ impl Stripes {
                 let usable = self.topology.usable(&layout).count();
                 let asked = layout.geometry(profile);
                 let fitting = asked.fit(usable).unwrap_or(asked);
-                // Who only writes small objects, one by one, never makes a stripe that would say it.
+                // Cache it here too: a workload of only inline extents never writes a stripe.
                 *known().entry(profile).or_insert(fitting)
             }
         };
         Ok(bytes.div_ceil(geometry.k() as u64) * geometry.positions() as u64)
     }
 
-    /// Codes extents together as one stripe of a profile and returns when every chunk of it is durable.
+    /// Encodes the extents as one stripe of the profile, and returns when all chunks are durable.
     pub async fn place(
         &self,
         profile: ProfileId,
@@ -139,7 +126,7 @@ impl Stripes {
         self.place_without(&BTreeSet::new(), profile, packing, pending).await
     }
 
-    /// The same on other drives than these, in the geometry that the others allow: for whoever knows of drives that keep nothing.
+    /// Like [`Self::place`], excluding drives that are known to lose data. The geometry is narrowed if necessary.
     pub async fn place_without(
         &self,
         drives: &BTreeSet<DriveId>,
@@ -161,7 +148,7 @@ impl Stripes {
                     let WriteStripeError::TooFewDrives { faults, .. } = &error;
                     full |= error.is_full();
                     if !error.is_full() {
-                        tracing::warn!(%error, "a stripe is built again");
+                        tracing::warn!(%error, "stripe write failed; retrying without the failed drives");
                     }
                     failed.extend(faults.iter().map(|fault| fault.drive));
                     last = Some(error);
@@ -171,8 +158,7 @@ impl Stripes {
         Err(if full { PlaceError::Full } else { PlaceError::TooFewDrives(last) })
     }
 
-    /// Codes extents together as one stripe of this geometry, and of no other: what a re-encoding wants, which gains nothing
-    /// from what happens to fit. Returns when every chunk of it is durable.
+    /// Like [`Self::place`], but never narrows the geometry. Used for re-encoding.
     pub async fn place_in(
         &self,
         profile: ProfileId,
@@ -187,7 +173,7 @@ impl Stripes {
         placed.map_err(|error| if error.is_full() { PlaceError::Full } else { PlaceError::TooFewDrives(Some(error)) })
     }
 
-    /// The drives that take data, and owe no answer for a write that has left them behind.
+    /// The writable drives that have no timed-out put in flight.
     fn usable(&self, layout: &Layout) -> Usable {
         self.topology.usable(layout).without(&self.writer.stragglers().owing())
     }
@@ -229,16 +215,17 @@ impl Stripes {
         Ok(Placed { ticket, places: written.places, extents: sealed.extents, profile })
     }
 
-    /// Commits stripes with the operations that use them, in one proposal. The outcomes are those of these operations.
+    /// Commits stripes and the operations that use them in one proposal. Returns the outcomes of those operations.
     ///
-    /// A drive may leave the active ones between a write and its commit. Positions on such drives are placed anew before
-    /// the log is asked, and again when it says so: all stripes of a proposal are judged before the first is made, so that
-    /// none was made in vain and the same proposal can come again.
+    /// A drive can become inactive between the write and the commit. Its chunks are moved before proposing, and again
+    /// if the state machine requests it. The state machine validates all stripes before it creates any, so a rejected
+    /// proposal has no effect and can be retried.
     pub async fn commit(&self, stripes: &mut [Placed], operations: Vec<Operation>) -> Result<Vec<Outcome>, PlaceError> {
         self.commit_if(None, stripes, operations).await
     }
 
-    /// Like [`Self::commit`], but makes no stripe unless the guard holds. After that refusal the same stripes can be committed again.
+    /// Like [`Self::commit`], but creates no stripe unless the guard holds. After that rejection the same stripes can
+    /// be committed again.
     pub async fn commit_if(
         &self,
         guard: Option<&Guard>,
@@ -254,7 +241,7 @@ impl Stripes {
         for _ in 0..ATTEMPTS_MAX {
             for (stripe, make) in stripes.iter_mut().zip(&mut proposal) {
                 self.leave_inactive(stripe).await?;
-                // Where its chunks are is all that may have changed.
+                // Only the chunk locations can have changed.
                 *make = stripe.make();
             }
             if let Some((guard, first)) = guard.zip(stripes.first()) {
@@ -269,7 +256,7 @@ impl Stripes {
                         self.place_anew(stripe, positions).await?;
                         again = true;
                     }
-                    // Another stripe is why; by itself it stands.
+                    // Rejected only because of another stripe.
                     Outcome::Refused(Refusal::Depends) => again = true,
                     Outcome::Refused(refusal) => return Err(PlaceError::Refused(refusal.clone())),
                     _ => {}
@@ -290,8 +277,8 @@ impl Stripes {
         if left.is_empty() { Ok(()) } else { self.place_anew(stripe, &left).await }
     }
 
-    /// Puts positions on other drives, from what lies on the drives already: the stripe's memory was given back when it
-    /// was durable.
+    /// Copies positions to other drives. The data is read back, because the stripe's buffers were released once it was
+    /// durable.
     async fn place_anew(&self, stripe: &mut Placed, positions: &[u8]) -> Result<(), PlaceError> {
         for &position in positions {
             let layout = self.topology.layout()?;
@@ -308,7 +295,7 @@ impl Stripes {
                 .await?;
             let name: ChunkName = *chunk.head.name();
             self.writer.write_one(drive, chunk).await.map_err(|error| {
-                tracing::warn!(%error, %name, "a chunk could not be placed anew");
+                tracing::warn!(%error, %name, "failed to move an uncommitted chunk off an inactive drive");
                 PlaceError::Busy
             })?;
             stripe.places.positions[position as usize] = ChunkPlace { drive, write };
@@ -317,23 +304,22 @@ impl Stripes {
     }
 }
 
-/// The geometry that the drives allow, or the refusal of a write that would be less safe than promised (invariant 9).
+/// The widest geometry that fits the drives without reducing parity (invariant 9).
 fn fitting(asked: Geometry, drives: usize) -> Result<Geometry, PlaceError> {
     asked.fit(drives).ok_or(PlaceError::TooFewDrives(None))
 }
 
 impl Placed {
-    /// The write that the stripe is named by; its session is the one that can commit it.
+    /// The stripe's write id. Only its session can commit the stripe.
     pub fn write(&self) -> WriteId {
         self.ticket.id()
     }
 
-    /// The stripe's name.
     pub fn stripe(&self) -> StripeId {
         self.places.id
     }
 
-    /// Where each chunk lies, and under which name.
+    /// The drive and name of each chunk.
     pub fn chunks(&self) -> impl Iterator<Item = (DriveId, ChunkName)> + '_ {
         let positions = self.places.positions.iter().zip(0u8..);
         positions
@@ -345,7 +331,7 @@ impl Placed {
         self.extents.iter().map(|extent| (extent.id, extent.offset))
     }
 
-    /// The extents, as an operation brings them.
+    /// The extents in the form that operations use.
     pub fn extents(&self) -> impl Iterator<Item = NewExtent> + '_ {
         let stripe = self.places.id;
         self.extents.iter().map(move |extent| NewExtent {
@@ -364,7 +350,7 @@ impl Placed {
         }
     }
 
-    /// What the log is told beside it, where the profile is not STANDARD.
+    /// The operation that records the stripe's profile, unless it is STANDARD.
     fn of_profile(&self) -> Option<Operation> {
         let (stripe, profile) = (self.places.id, self.profile);
         let change = ProfileChange::OfStripe { stripe, profile };

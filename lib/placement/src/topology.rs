@@ -1,7 +1,6 @@
-//! Where new data may go at the moment: the log's drives and profiles, made into a ring, and what this process knows of
-//! the drives themselves.
+//! Determines the drives that may receive new data, from the drive and profile rows and from local health information.
 //!
-//! The log decides (invariant 6); what is known here only makes a write avoid a drive that the log still calls active.
+//! The log is authoritative (invariant 6). Local information can only exclude a drive that the log considers active.
 
 use core::ops::ControlFlow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,26 +15,23 @@ use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
 use cairn_state_machine::{Row, RowError, RowSource, Table};
 
-/// The tables that a layout is made of.
 const TABLES: [Table; 3] = [Table::Profile, Table::Node, Table::Drive];
 
-/// What the log says about where data goes. Immutable: a change makes another one.
+/// An immutable snapshot of the placement configuration in the log.
 #[derive(Debug)]
 pub struct Layout {
-    /// The active drives.
     pub ring: Ring,
-    /// What STANDARD asks for.
+    /// The geometry of the STANDARD profile.
     pub standard: Geometry,
-    /// What each profile asks for.
     profiles: BTreeMap<ProfileId, Geometry>,
     active: BTreeMap<DriveId, RingDrive>,
 }
 
-/// The drives that take data now, as far as anybody here knows.
+/// The active drives that appear reachable and writable from this process.
 #[derive(Debug, Clone)]
 pub struct Usable(BTreeSet<DriveId>);
 
-/// Follows the log.
+/// Caches the current [`Layout`].
 #[derive(Debug)]
 pub struct Topology {
     client: Client,
@@ -51,12 +47,11 @@ struct Known {
 }
 
 impl Topology {
-    /// The topology of these rows and drives.
     pub fn new(client: Client, drives: Arc<Drives>) -> Self {
         Self { client, drives, known: Mutex::new(None) }
     }
 
-    /// The layout as the rows have it here. It is made anew only when one of them has changed.
+    /// Returns the layout from the local metadata, rebuilding it only if its rows have changed.
     pub fn layout(&self) -> Result<Arc<Layout>, RowError> {
         let view = self.client.read_stale();
         let since = view.layout_since();
@@ -73,7 +68,6 @@ impl Topology {
         Ok(layout)
     }
 
-    /// Which drives of a layout can be reached and take writes.
     pub fn usable(&self, layout: &Layout) -> Usable {
         let takes = |drive: &DriveId| self.drives.get(*drive).is_ok_and(|store| store.writable().is_ok());
         Usable(layout.active.keys().copied().filter(takes).collect())
@@ -111,12 +105,13 @@ impl Layout {
         Ok(Self { ring, standard, profiles, active })
     }
 
-    /// What a profile asks for. One that is not known here yet was made a moment ago: STANDARD's until then.
+    /// A profile's geometry. A profile that was just created may not be known locally yet; STANDARD is used until then.
     pub fn geometry(&self, profile: ProfileId) -> Geometry {
         self.profiles.get(&profile).copied().unwrap_or(self.standard)
     }
 
-    /// Usable drives without some that had better be left alone, unless stripes would be less safe for it, or could not be made.
+    /// Excludes the `avoided` drives, unless stripes would then tolerate fewer node or zone failures, or not fit at
+    /// all.
     pub fn sparing(&self, usable: Usable, spared: &BTreeSet<DriveId>, asked: Geometry) -> Usable {
         if spared.is_empty() {
             return usable;
@@ -136,31 +131,29 @@ impl Layout {
         }
     }
 
-    /// Whether the log lets new data onto a drive.
+    /// Whether the log allows new data on the drive.
     pub fn is_active(&self, drive: DriveId) -> bool {
         self.active.contains_key(&drive)
     }
 }
 
 impl Usable {
-    /// How many.
     pub fn count(&self) -> usize {
         self.0.len()
     }
 
-    /// The others, where some of them are known to keep nothing.
     pub fn without(mut self, drives: &BTreeSet<DriveId>) -> Self {
         self.0.retain(|drive| !drives.contains(drive));
         self
     }
 
-    /// Whether a drive is one of them.
     pub fn contains(&self, drive: DriveId) -> bool {
         self.0.contains(&drive)
     }
 }
 
-/// How many nodes, or zones, a stripe can lose that is spread as evenly as can be, over drives each of which lies in one of these.
+/// The number of failure domains (nodes or zones) that an evenly spread stripe can lose. `domains` yields each drive's
+/// domain.
 fn losses_survived<D: Ord>(domains: impl Iterator<Item = D>, geometry: Geometry) -> usize {
     let mut drives: BTreeMap<D, usize> = BTreeMap::new();
     domains.for_each(|domain| *drives.entry(domain).or_default() += 1);
@@ -180,7 +173,7 @@ fn collect(rows: &impl RowSource) -> Result<Vec<(Bytes, Bytes)>, RowError> {
 }
 
 fn foreign(key: &[u8]) -> RowError {
-    RowError::Damaged { key: hex::encode(key), what: "missing, or its key is of another length".into() }
+    RowError::Damaged { key: hex::encode(key), what: "the row is missing or its key has the wrong length".into() }
 }
 
 #[cfg(test)]
@@ -216,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn drives_are_spared_unless_that_costs_safety() {
+    fn drives_are_avoided_unless_fault_tolerance_drops() {
         for (nodes, each, spared, left) in [(1, 6, 1, 5), (1, 3, 1, 3), (6, 1, 2, 4), (3, 4, 2, 10), (3, 4, 3, 12)] {
             let mut layout = Layout::read(&collect(&rows(&vec![DriveState::Active; nodes * each])).unwrap()).unwrap();
             layout.active.values_mut().for_each(|it| it.node = NodeId(it.drive.0 / each as u64));
@@ -226,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_without_a_profile_are_damaged() {
+    fn missing_standard_profile_is_an_error() {
         let mut rows = rows(&[DriveState::Active]);
         rows.0.remove(&ProfileRow::key(&ProfileId::STANDARD));
         assert!(Layout::read(&collect(&rows).unwrap()).is_err());

@@ -1,4 +1,4 @@
-//! A voter on real files for the benches: its log on some directories of one device, three unless somebody says otherwise.
+//! A single voter on real files for the benchmarks, with its log in several directories on one device.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,17 +15,17 @@ use cairn_state_machine::rows::object::{Attributes, ContentHeaders, Etag};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::{Operation, Outcome};
 
-/// As the binary has it.
+/// The same allocator as the server.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// On how many directories everything lies.
+/// The default number of copies of the log and the runs.
 pub const COPIES: usize = 3;
 
-/// How large the overlay grows before a run is cut: as a server has it.
+/// The same flush threshold as the server.
 pub const OVERLAY_BYTES: u64 = 16 << 20;
 
-/// Starts the voter of a directory with everything in so many copies, and forms it the first time.
+/// Starts the voter in `dir`, bootstrapping it on the first start.
 pub async fn start(dir: &Path, overlay_bytes: u64, copies: usize) -> (MetadataNode, OpLog) {
     let clock = SystemClock::start();
     let entropy = SystemEntropy::shared();
@@ -52,13 +52,13 @@ pub async fn start(dir: &Path, overlay_bytes: u64, copies: usize) -> (MetadataNo
     let metadata =
         MetadataNode::start(config, log.clone(), recovered, rows, clock, entropy).await.expect("the node starts");
     if let Err(StartError::NotFormed) = metadata.ready().await {
-        metadata.form(form(node, 1)).await.expect("it forms");
-        metadata.ready().await.expect("it is ready");
+        metadata.form(form(node, 1)).await.expect("bootstrap succeeds");
+        metadata.ready().await.expect("the node is ready");
     }
     (metadata, log)
 }
 
-/// A cluster of six drives, and one voter for the time being.
+/// A cluster of six drives and one voter.
 pub fn form(node: NodeId, voter: u64) -> Operation {
     Operation::Form {
         cluster: ClusterId(1),
@@ -72,11 +72,10 @@ pub fn form(node: NodeId, voter: u64) -> Operation {
     }
 }
 
-/// Makes a bucket.
 pub async fn bucket(client: &Client, name: &str) -> BucketId {
     let name = BucketName::new(name).expect("a name");
     let create = Operation::CreateBucket { name, owner: "root".into(), lock: None, acl: None };
-    match client.propose(vec![create]).await.expect("an answer")[..] {
+    match client.propose(vec![create]).await.expect("a response")[..] {
         [Outcome::BucketCreated(bucket)] => bucket,
         ref other => panic!("{other:?}"),
     }

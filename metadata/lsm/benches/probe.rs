@@ -1,11 +1,11 @@
-//! The probe of the rows: what three lookups and a page of 1,000 cost over a million rows in runs and overlay, and what an
-//! overlay costs in sled and in memory.
+//! Benchmarks lookups and scans over a million rows, and compares the sled and in-memory memtables.
 //!
-//! `cargo bench --ignore-rust-version -p cairn-lsm --bench probe`. It is plain code and not a statistical bench, because
-//! each figure is a mean over many operations on data that takes a while to make. Reads and single writes are timed on the
-//! processor, cuts, merges and starts on the wall. The data is the same on every run. `PROBE_ROWS` changes the number of
-//! rows, `PROBE_DIR` where they are written, `PROBE_CACHE_MIB` the cache of blocks; `PROBE_MEMORY=sled` or `=memory` fills one overlay only and says how much memory
-//! the process has then, which means something only in a process that has done nothing else.
+//! Run `cargo bench -p cairn-lsm --bench probe`. Each figure is a mean over many operations on deterministic data that
+//! is slow to generate, so this is not a statistical benchmark. Reads and writes are measured in CPU time; flush,
+//! compaction and open in elapsed time.
+//!
+//! `PROBE_ROWS` sets the number of rows, `PROBE_DIR` the directory and `PROBE_CACHE_MIB` the block cache size.
+//! `PROBE_MEMORY=sled` or `=memory` only fills one memtable and prints the memory use of the process.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,18 +21,17 @@ use cairn_lsm::{
     RunSet, SledOverlays, View,
 };
 
-/// As the binary has it: the allocator makes a difference of a third.
+/// Use the server's allocator, which changes the results by a third.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// The rows of one small PUT, roughly: version, extent, stripe, stripe's live bytes, two ledgers.
+/// A small PUT writes about six rows: version, extent, stripe, the stripe's live bytes and two ledgers.
 const ROWS_PER_INDEX: u64 = 6;
 const LOOKUPS: u64 = 300_000;
 const PAGES: u64 = 300;
 const PAGE_ROWS: usize = 1000;
 
-/// Time that this thread was on a processor, as the scheduler counts it. Others who build and test on the same machine
-/// make a mean of the wall's time worthless; what a device makes us wait for is reported by the wall where it matters.
+/// Measures this thread's CPU time, which is not distorted by other load on the machine.
 struct Stopwatch {
     start: Duration,
 }
@@ -57,12 +56,12 @@ fn mib(bytes: u64) -> u64 {
     bytes >> 20
 }
 
-/// Bijective on 64 bits, so that numbers become keys in no order and never collide.
+/// A bijection that turns sequential numbers into unordered, distinct keys.
 fn scatter(number: u64) -> u64 {
     number.wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
 
-/// 48 bytes, like the key of an object's row: table, bucket, name, terminator.
+/// A 48-byte key like that of an object row: table, bucket, name, terminator.
 fn key(number: u64) -> Bytes {
     let place = scatter(number);
     let mut key = vec![0x20, 0, 0, 0, 0, 0, 0, 0, 7];
@@ -72,7 +71,7 @@ fn key(number: u64) -> Bytes {
     Bytes::from(key)
 }
 
-/// 100 bytes that no two rows share.
+/// A unique 100-byte value.
 fn value(number: u64) -> Bytes {
     let mut value = vec![7; 100];
     value[..8].copy_from_slice(&number.to_be_bytes());
@@ -111,8 +110,8 @@ fn time_overlay(name: &str, overlay: &dyn Overlay, rows: u64) {
         }
         start.elapsed() / LOOKUPS as u32
     };
-    report("lookup that finds", lookups(0), "");
-    report("lookup that finds nothing", lookups(rows), "");
+    report("lookup, hit", lookups(0), "");
+    report("lookup, miss", lookups(rows), "");
     let mut page = Vec::new();
     let start = Stopwatch::start();
     for _ in 0..PAGES {
@@ -130,14 +129,14 @@ fn time_reads(what: &str, rows: &Rows, count: u64) {
         let keys: Vec<Bytes> = (0..LOOKUPS).map(|_| key(picks.below(hot) + if missing { count } else { 0 })).collect();
         let start = Stopwatch::start();
         for key in &keys {
-            let found = view.get(key).expect("the rows are sound");
+            let found = view.get(key).expect("the read succeeds");
             assert_eq!(found.is_none(), missing);
         }
         3 * start.elapsed() / LOOKUPS as u32
     };
     report("three lookups, among all rows", three(false, count), "");
     report("three lookups, among 2,000 rows, whose blocks are cached", three(false, 2_000), "");
-    report("three lookups, of rows that are not there", three(true, count), "");
+    report("three lookups, of missing rows", three(true, count), "");
     time_pages(&view, count);
 }
 
@@ -146,44 +145,43 @@ fn time_pages(view: &View, count: u64) {
     let mut rows = 0;
     let start = Stopwatch::start();
     for _ in 0..PAGES {
-        let mut cursor = view.cursor(&key(picks.below(count)), None).expect("the rows are sound");
+        let mut cursor = view.cursor(&key(picks.below(count)), None).expect("the read succeeds");
         for _ in 0..PAGE_ROWS {
-            rows += usize::from(cursor.next_row().expect("the rows are sound").is_some());
+            rows += usize::from(cursor.next_row().expect("the read succeeds").is_some());
         }
     }
     report("page of 1,000, anywhere", start.elapsed() / PAGES as u32, "");
     assert!(rows > PAGES as usize * PAGE_ROWS / 2);
     let start = Stopwatch::start();
     for _ in 0..PAGES {
-        let mut cursor = view.cursor(&[0x20], None).expect("the rows are sound");
-        // 256 common prefixes, each passed over with one jump.
+        let mut cursor = view.cursor(&[0x20], None).expect("the read succeeds");
+        // One seek for each of 256 common prefixes.
         for prefix in 0..256 {
             cursor
                 .seek(&[&key(0)[..9], format!("photos/{prefix:02x}/").as_bytes()].concat())
-                .expect("the rows are sound");
-            assert!(cursor.next_row().expect("the rows are sound").is_some());
+                .expect("the read succeeds");
+            assert!(cursor.next_row().expect("the read succeeds").is_some());
         }
     }
-    report("256 common prefixes by jumps", start.elapsed() / PAGES as u32, "");
+    report("256 common prefixes by seeks", start.elapsed() / PAGES as u32, "");
     let start = Stopwatch::start();
-    let mut cursor = view.cursor(&[], None).expect("the rows are sound");
+    let mut cursor = view.cursor(&[], None).expect("the read succeeds");
     let mut all = 0;
-    while cursor.next_row().expect("the rows are sound").is_some() {
+    while cursor.next_row().expect("the read succeeds").is_some() {
         all += 1;
     }
     assert_eq!(all, count);
-    report("walk through all rows", start.elapsed(), "");
+    report("scan of all rows", start.elapsed(), "");
 }
 
 fn apply(rows: &Rows, numbers: std::ops::Range<u64>) {
     let numbers: Vec<u64> = numbers.collect();
     for chunk in numbers.chunks(ROWS_PER_INDEX as usize) {
         let effects: Vec<Row> = chunk.iter().map(|&number| (key(number), Some(value(number)))).collect();
-        rows.apply(LogIndex(rows.applied().0 + 1), &effects).expect("the overlay works");
+        rows.apply(LogIndex(rows.applied().0 + 1), &effects).expect("the memtable accepts the write");
     }
 }
 
-/// How much memory blocks may take: the default, or `PROBE_CACHE_MIB`.
 fn cache_bytes() -> usize {
     let mib = std::env::var("PROBE_CACHE_MIB").ok().and_then(|mib| mib.parse::<usize>().ok());
     mib.map_or(CACHE_BYTES_DEFAULT, |mib| mib << 20)
@@ -192,17 +190,17 @@ fn cache_bytes() -> usize {
 fn open(overlays: Arc<dyn Overlays>, set: &RunSet, drives: &[PathBuf]) -> Rows {
     let entropy = SeededEntropy::new(1);
     let options = RowsOptions { files: RealFiles::shared(), overlays, entropy, cache_bytes: cache_bytes() };
-    Rows::open(options, set, drives).expect("the runs are sound")
+    Rows::open(options, set, drives).expect("the runs are intact")
 }
 
 fn time_rows(name: &str, overlays: &Arc<dyn Overlays>, directory: &Path, count: u64) {
     let drives: Vec<PathBuf> = (0..3).map(|drive| directory.join(format!("{name}-drive{drive}"))).collect();
     for drive in &drives {
-        std::fs::create_dir_all(drive).expect("there is room");
+        std::fs::create_dir_all(drive).expect("the disk has free space");
     }
     let rows = open(overlays.clone(), &RunSet::empty(), &drives);
-    println!("\nrows over {name}: apply {count} rows, cut at 64 MiB into 3 copies, merge");
-    // The last part stays in the overlay: as full as it gets before it is cut.
+    println!("\nLSM store with {name} memtable: apply {count} rows, flush 3 copies every 64 MiB, compact");
+    // Leave a full memtable unflushed.
     let in_overlay = (CUT_BYTES / 164).min(count / 2);
     let mut applying = Duration::ZERO;
     let mut next = 0;
@@ -212,17 +210,17 @@ fn time_rows(name: &str, overlays: &Arc<dyn Overlays>, directory: &Path, count: 
         apply(&rows, next..upto);
         applying += start.elapsed();
         let start = Instant::now();
-        let run = rows.cut(&drives).expect("there is room").expect("rows were applied");
-        report("cut", start.elapsed(), &format!("{} rows, {} MiB in each copy", run.entries, mib(run.file_bytes)));
+        let run = rows.cut(&drives).expect("the disk has free space").expect("rows were applied");
+        report("flush", start.elapsed(), &format!("{} rows, {} MiB in each copy", run.entries, mib(run.file_bytes)));
         next = upto;
     }
     let start = Stopwatch::start();
     apply(&rows, next..count);
     applying += start.elapsed();
     report("apply", applying / count as u32, "a row");
-    time_reads("runs as they were cut, and a full overlay", &rows, count);
+    time_reads("uncompacted runs and a full memtable", &rows, count);
 
-    rows.cut(&drives).expect("there is room");
+    rows.cut(&drives).expect("the disk has free space");
     let policy = MergePolicy { width_min: 2, ..MergePolicy::default() };
     while let Some(plan) = rows.plan_merge(&policy) {
         let start = Instant::now();
@@ -230,7 +228,7 @@ fn time_rows(name: &str, overlays: &Arc<dyn Overlays>, directory: &Path, count: 
         let mut slowest = Duration::ZERO;
         loop {
             let step = Instant::now();
-            let progress = merge.step(1 << 20).expect("there is room");
+            let progress = merge.step(1 << 20).expect("the disk has free space");
             slowest = slowest.max(step.elapsed());
             if matches!(progress, MergeProgress::Done(_)) {
                 break;
@@ -238,22 +236,22 @@ fn time_rows(name: &str, overlays: &Arc<dyn Overlays>, directory: &Path, count: 
         }
         let what =
             format!("{} runs, {} MiB; slowest step of 1 MiB {slowest:.1?}", plan.inputs.len(), mib(plan.input_bytes));
-        report("merge", start.elapsed(), &what);
+        report("compaction", start.elapsed(), &what);
     }
     let set = rows.run_set();
     rows.retire(&set, &drives);
-    time_reads("one run and an empty overlay", &rows, count);
+    time_reads("one run and an empty memtable", &rows, count);
     drop(rows);
     let start = Instant::now();
     let rows = open(overlays.clone(), &set, &drives);
     report("open", start.elapsed(), "");
     let start = Instant::now();
     apply(&rows, count..count + in_overlay);
-    report("fill a full overlay again from the log", start.elapsed(), "");
+    report("replay a full memtable from the log", start.elapsed(), "");
 }
 
 fn report_memory(kind: &str, sled: &SledOverlays) {
-    let overlay = if kind == "sled" { sled.fresh() } else { MemoryOverlays.fresh() }.expect("there is room");
+    let overlay = if kind == "sled" { sled.fresh() } else { MemoryOverlays.fresh() }.expect("the disk has free space");
     time_overlay(kind, overlay.as_ref(), CUT_BYTES / 164);
     let status = std::fs::read_to_string("/proc/self/status").expect("this is Linux");
     for line in status.lines().filter(|line| line.starts_with("VmRSS") || line.starts_with("VmHWM")) {
@@ -264,14 +262,14 @@ fn report_memory(kind: &str, sled: &SledOverlays) {
 fn main() {
     let count: u64 = std::env::var("PROBE_ROWS").ok().and_then(|rows| rows.parse().ok()).unwrap_or(1_000_000);
     let base = std::env::var("PROBE_DIR").unwrap_or_else(|_| std::env::temp_dir().display().to_string());
-    let directory = tempfile::tempdir_in(base).expect("there is room");
-    let sled = SledOverlays::discard_and_open(directory.path().join("sled")).expect("there is room");
+    let directory = tempfile::tempdir_in(base).expect("the disk has free space");
+    let sled = SledOverlays::discard_and_open(directory.path().join("sled")).expect("the disk has free space");
     if let Ok(kind) = std::env::var("PROBE_MEMORY") {
         return report_memory(&kind, &sled);
     }
     for rows in [count / 10, 2 * count / 5, count] {
-        time_overlay("overlay in sled", sled.fresh().expect("there is room").as_ref(), rows);
-        time_overlay("overlay in memory", MemoryOverlays.fresh().expect("it is only memory").as_ref(), rows);
+        time_overlay("sled memtable", sled.fresh().expect("the disk has free space").as_ref(), rows);
+        time_overlay("in-memory memtable", MemoryOverlays.fresh().expect("it is only memory").as_ref(), rows);
     }
     let overlays: [(&str, Arc<dyn Overlays>); 2] = [("sled", Arc::new(sled)), ("memory", Arc::new(MemoryOverlays))];
     for (name, overlays) in &overlays {

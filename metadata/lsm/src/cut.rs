@@ -1,11 +1,11 @@
-//! Cutting a run: what the overlay holds becomes a run at one index, and an empty overlay goes on.
+//! Flushes the memtable to a new run.
 //!
 //! ```text
-//! active --(exchanged for an empty one)--> frozen --(written, synced, read back)--> run
+//! active --(swapped for an empty one)--> frozen --(written, synced, read back)--> run
 //! ```
 //!
-//! The writer waits for the exchange only. A cut that fails leaves the frozen overlay where it is, still read from; the
-//! next cut writes that one.
+//! The writer is blocked only during the swap. If a flush fails, the frozen memtable stays readable and the next flush
+//! writes it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,27 +23,26 @@ use crate::run_set::{RUNS_MAX, RunRef};
 use crate::tally::Tally;
 use crate::view::{Frozen, Levels};
 
-/// When an overlay holds so many bytes, it is time to cut. It bounds the memory that an overlay takes (in sled some three
-/// times this), and what a start has to apply again.
+/// The memtable size that triggers a flush. It bounds memory use (about three times this with sled) and log replay at
+/// startup.
 pub const CUT_BYTES: u64 = 64 * 1024 * 1024;
 
-/// How many versions are taken from the overlay at once.
 const VERSIONS_AT_ONCE: usize = 512;
 
 impl Rows {
-    /// Only the exchange: from now on an empty overlay takes what is applied, and the next [`Rows::cut`] writes what was
-    /// applied until now. Says up to which index that is, the earlier one where a cut that failed has left an overlay;
-    /// `None` where nothing was applied. For a caller who must know more about that index than rows say: it calls this
-    /// while it applies nothing. Not while a cut is under way.
+    /// Freezes the memtable without writing it, and returns its last index; the next [`LsmStore::flush`] writes it. If
+    /// a failed flush left a frozen memtable, returns that one's index. Returns `None` if there is nothing to flush.
+    ///
+    /// A caller that records other state for the same index calls this while it applies nothing. Must not run
+    /// concurrently with a flush.
     pub fn freeze(&self) -> Result<Option<LogIndex>, RowsError> {
         Ok(freeze(&self.shared)?.map(|frozen| frozen.index))
     }
 
-    /// Writes everything that was applied since the last cut as a new run into each of the directories, which exist and
-    /// are on as many drives. `None` where nothing was applied.
+    /// Writes the memtable as a new run into each directory. The directories must exist and be on distinct drives.
+    /// Returns `None` if there is nothing to flush. Blocks.
     ///
-    /// On an error nothing has changed for readers or for the set of runs; files of the attempt may be left behind, and
-    /// [`Rows::retire`] removes them. Takes as long as writing takes: for a thread that may block.
+    /// On error, readers and the run set are unaffected. [`LsmStore::remove_obsolete_runs`] removes any partial files.
     pub fn cut(&self, directories: &[PathBuf]) -> Result<Option<RunRef>, RowsError> {
         let _maintenance = lock(&self.shared.maintenance);
         self.shared.graveyard.empty();
@@ -67,7 +66,7 @@ impl Rows {
     }
 }
 
-/// Exchanges the overlay for an empty one, unless an earlier cut has left one that still waits to be written.
+/// Swaps in an empty memtable, unless a frozen one is still waiting to be flushed.
 fn freeze(shared: &Shared) -> Result<Option<Frozen>, RowsError> {
     let levels = shared.levels();
     if levels.frozen.is_some() {
@@ -77,9 +76,9 @@ fn freeze(shared: &Shared) -> Result<Option<Frozen>, RowsError> {
     if lock(&shared.published).index == base {
         return Ok(None);
     }
-    // Opened before the writer has to wait.
+    // Create it before blocking the writer.
     let fresh = shared.fresh_generation()?;
-    // The lock keeps an index from being spread over two overlays.
+    // The lock prevents one log index from being split across two memtables.
     let _writer = lock(&shared.writer);
     shared.publish(|published| {
         let frozen = Frozen { generation: published.levels.active.clone(), index: published.index };
@@ -101,7 +100,8 @@ fn write(shared: &Shared, from: &Generation, header: Header, directories: &[Path
         from.overlay().versions(after, VERSIONS_AT_ONCE, &mut page)?;
         let more = page.len() == VERSIONS_AT_ONCE;
         for version in page.drain(..) {
-            // What comes back is compared as a whole at the end; what would break the file's order is found here.
+            // The digest is compared at the end, but an ordering violation must be caught before it reaches the
+            // builder.
             let key_is_new = last.as_ref().is_none_or(|last| last.key != version.key);
             if last.as_ref().is_some_and(|last| last.key > version.key) || version.index > header.index {
                 shared.stop();
@@ -122,7 +122,7 @@ fn write(shared: &Shared, from: &Generation, header: Header, directories: &[Path
         return Err(RowsError::OverlayDiverged { applied, found });
     }
     let mut read_back = builder.finish()?;
-    let footer = read_back.step(u64::MAX)?.expect("without a bound it reads to the end");
+    let footer = read_back.step(u64::MAX)?.expect("an unlimited step reads to the end");
     let (name, copies) = read_back.into_parts();
     Ok(Run::from_parts(name, footer, copies, shared.cache.clone(), shared.reports.clone()))
 }
@@ -133,7 +133,7 @@ fn publish(shared: &Shared, run: Run) {
         assert_eq!(
             old.frozen.as_ref().map(|frozen| frozen.index),
             Some(run.name().index),
-            "the overlay that the run was cut from is the one that it replaces"
+            "the run replaces the memtable that it was flushed from"
         );
         let mut runs = Vec::with_capacity(old.runs.len() + 1);
         runs.push(Arc::new(run));

@@ -1,4 +1,4 @@
-//! What can go wrong with rows, and what the caller does about it.
+//! LSM store errors, and how callers should react to each.
 
 use std::path::PathBuf;
 
@@ -8,79 +8,65 @@ use crate::run::format::RunRefusal;
 use crate::run_set::{RUNS_MAX, RunId};
 use crate::tally::Tally;
 
-/// A copy of a run that was not what it should be.
+/// A missing, unreadable or corrupt copy of a run.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {why}", path.display())]
 pub struct BadCopy {
-    /// Which file.
     pub path: PathBuf,
-    /// What is wrong with it.
     pub why: RunRefusal,
 }
 
-/// Why rows could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum RowsError {
-    /// The overlay failed. Open the rows again and apply the log behind the last run once more; nothing is lost.
+    /// The memtable failed. Reopen the store and replay the log after the last run; no data is lost.
     #[error(transparent)]
     Overlay(#[from] OverlayError),
-    /// What the overlay returns is not what was put into it. As [`Self::Overlay`]; no run was written from it.
-    #[error("the overlay does not hold what was applied: {applied:?} applied, {found:?} found")]
+    /// The memtable returned different data than was written to it. No run was created. Recover as for
+    /// [`Self::Memtable`].
+    #[error("the memtable is corrupt: applied {applied:?}, found {found:?}")]
     OverlayDiverged {
-        /// What was applied.
         applied: Tally,
-        /// What the overlay returned.
         found: Tally,
     },
-    /// An earlier change was applied in part. As [`Self::Overlay`].
-    #[error("an earlier change could not be applied whole; the rows must be opened again")]
+    /// An earlier memtable failure stopped the store. Recover as for [`Self::Memtable`].
+    #[error("the metadata store stopped after a memtable failure and must be reopened")]
     Stopped,
-    /// No directory has a copy of a run that the set names. Fetch it from a peer, bring back a directory, or stop.
-    #[error("{run:?} is in none of the directories: {}", list(tried))]
+    /// No directory has an intact copy of a run in the set. Fetch it from a peer or restore a drive.
+    #[error("no intact copy of {run:?} was found: {}", list(tried))]
     RunUnavailable {
-        /// Which run.
         run: RunId,
-        /// Every place that was looked at.
         tried: Vec<BadCopy>,
     },
-    /// A block is damaged in every copy of its run. Fetch the run from a peer, or stop; the rows in it cannot be guessed.
+    /// A block is unreadable in every copy. Fetch the run from a peer; otherwise its rows are unavailable.
     #[error("block {block} of {run:?} is damaged in every copy: {}", list(tried))]
     BlockUnavailable {
-        /// Which run.
         run: RunId,
-        /// Which block.
         block: usize,
-        /// Every copy, and what is wrong with it.
         tried: Vec<BadCopy>,
     },
-    /// A run could not be written in a directory. Nothing has changed; cut or merge again, into other directories.
-    #[error("{}: a run could not be written: {source}", path.display())]
+    /// Writing a run failed without changing the store. Retry with other directories.
+    #[error("{}: failed to write run: {source}", path.display())]
     Write {
-        /// Which file or directory.
         path: PathBuf,
-        /// What the system said.
         source: std::io::Error,
     },
-    /// The run would have a footer that the reader refuses. Nothing has changed; merge fewer runs.
+    /// The footer would exceed what readers accept. Nothing has changed; compact fewer runs.
     #[error("the run's footer would exceed the limit of {limit} bytes")]
     FooterTooLarge {
-        /// The longest footer that is read.
         limit: u64,
     },
-    /// There are as many runs as a set can name. Merge first.
-    #[error("there are {RUNS_MAX} runs; merge some first")]
+    /// The run set is full. Compact first.
+    #[error("the limit of {RUNS_MAX} runs is reached; a compaction is required")]
     TooManyRuns,
-    /// A merge is under way. Finish or drop it first.
-    #[error("a merge is under way")]
+    #[error("a compaction is already in progress")]
     MergeUnderWay,
-    /// This merge is done or has failed. Plan again.
-    #[error("the merge is over")]
+    #[error("the compaction has already finished or failed")]
     MergeOver,
-    /// The plan does not fit the runs as they are now. Plan again.
+    /// The plan does not match the current runs. Plan again.
     #[error(transparent)]
     UnfitPlan(#[from] UnfitPlan),
-    /// A run was written and synced, and the device returned something else. As [`Self::Write`]; report the drive.
-    #[error("a run was written and not read back: {0}")]
+    /// A run failed verification after it was written. Retry as for [`Self::Write`], and report the drive.
+    #[error("run failed read-back verification: {0}")]
     ReadBack(#[source] BadCopy),
 }
 

@@ -1,5 +1,4 @@
-//! One overlay with what is known about it: how much it holds, what it should hold, and a filter for what it surely does
-//! not.
+//! A memtable together with its size, the digest of its expected contents and a Bloom filter.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -10,38 +9,35 @@ use crate::filter::{KeyHash, SharedFilter};
 use crate::overlay::{Overlay, OverlayError, Row};
 use crate::tally::Tally;
 
-/// For so many rows the filter is sharp: an overlay of the size at which runs are cut has fewer. It takes 1.25 MiB.
+/// More than a memtable holds at the flush threshold. The filter takes 1.25 MiB.
 const FILTER_KEYS: usize = 1024 * 1024;
 
-/// What a row takes in an overlay beside its key and its value, roughly.
+/// The approximate per-row overhead.
 const ROW_OVERHEAD_BYTES: u64 = 16;
 
-/// What an overlay holds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Content {
-    /// A count and a sum of hashes over its versions.
+    /// Covers all row versions.
     pub tally: Tally,
-    /// How many bytes of keys and values.
     pub content_bytes: u64,
 }
 
-/// Overlays that nobody reads any more. Letting go of one closes a database and removes its files, which takes tens of
-/// milliseconds: so the reader who happens to be the last only puts it here, and maintenance empties the place.
+/// Memtables that are no longer read. Dropping one can close a database and remove files, which takes tens of
+/// milliseconds, so the last reader queues it here for the maintenance thread.
 #[derive(Debug, Default)]
 pub struct Graveyard {
     buried: Mutex<Vec<Arc<dyn Overlay>>>,
 }
 
 impl Graveyard {
-    /// Lets go of everything that was put here.
     pub fn empty(&self) {
         let buried = std::mem::take(&mut *self.buried.lock().unwrap_or_else(PoisonError::into_inner));
-        // The lock is free again here, so that nobody waits while files are removed.
+        // Drop them after the lock is released.
         drop(buried);
     }
 }
 
-/// An overlay from one cut to the next.
+/// The memtable for the period between two flushes.
 #[derive(Debug)]
 pub struct Generation {
     overlay: Arc<dyn Overlay>,
@@ -58,12 +54,12 @@ impl Drop for Generation {
 }
 
 impl Generation {
-    /// An empty one.
     pub fn new(overlay: Arc<dyn Overlay>, graveyard: Arc<Graveyard>) -> Self {
         Self { overlay, filter: SharedFilter::for_keys(FILTER_KEYS), content: Mutex::default(), graveyard }
     }
 
-    /// Adds what one log index wrote. Called by one writer; invisible until the index is published.
+    /// Adds the changes of one log index. There is one writer, and the changes are invisible until the index is
+    /// published.
     pub fn apply(&self, index: LogIndex, effects: &[Row]) -> Result<(), OverlayError> {
         let mut content = self.content();
         for (key, value) in effects {
@@ -76,17 +72,15 @@ impl Generation {
         Ok(())
     }
 
-    /// What it holds.
     pub fn content(&self) -> Content {
         *self.content.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The newest version of a row at an index.
+    /// The newest version of a row at or before an index.
     pub fn get(&self, key: &[u8], hash: KeyHash, at: LogIndex) -> Result<Option<Option<Bytes>>, OverlayError> {
         if self.filter.may_contain(hash) { self.overlay.get(key, at) } else { Ok(None) }
     }
 
-    /// The overlay itself.
     pub fn overlay(&self) -> &dyn Overlay {
         self.overlay.as_ref()
     }

@@ -1,39 +1,35 @@
-//! Rows are runs plus an overlay: sorted immutable files, and what is newer than them.
+//! The LSM tree that stores the metadata rows: a memtable on top of immutable sorted runs.
 //!
-//! The rows are what the operation log amounts to. This crate keeps them as byte strings by byte strings; what they mean is
-//! the state machine's affair. One writer applies what each log index changed; readers hold a [`View`], which is exact at
-//! one index for as long as it lives.
+//! Keys and values are byte strings whose meaning is defined by the state machine. One writer applies the changes of
+//! each log index, and readers hold a [`View`], a consistent snapshot at one index.
 //!
 //! ```text
-//! apply ──> active overlay ──(cut: exchanged)──> frozen overlay ──(written, read back)──> run, run, run ──(merge)──> run
-//!              ▲                                    ▲                                      ▲
-//!              └──────────── newest first ──────────┴────── a view reads all of them ──────┘
+//! apply ──> active memtable ──(freeze)──> frozen memtable ──(flush)──> run, run, run ──(compaction)──> run
+//!              ▲                              ▲                          ▲
+//!              └──────── a view reads all of them, newest first ─────────┘
 //! ```
 //!
-//! Nothing here is the only copy of anything: runs lie on r drives, and what is newer than the newest run stands in the
-//! log, from which the overlay is filled again at every start. A mark in the log names the [`RunSet`] that the rows are;
-//! only what the newest mark names is opened, and what an acknowledged mark has replaced is removed.
+//! Each run is replicated on several drives. The operation log is the write-ahead log: the memtable is rebuilt from it
+//! at every start. A checkpoint record in the log names the current [`RunSet`]. Only the runs of the latest checkpoint
+//! are opened, and replaced runs are removed once that checkpoint is durable.
 //!
-//! Where to look:
-//! - [`Rows`] (`rows`): open, apply, view; `cut`, `merge` and `retire` add the maintenance to it, `receive` the way of a run
-//!   from one voter to another
-//! - [`View`], [`Cursor`] (`view`): reading; `merged`: several sources as one
-//! - [`Scrub`] (`scrub`): reading runs back
-//! - [`run`]: the file: its format, its writer (with the order in which bytes become durable), its readers, the block cache
-//! - [`overlay`]: the trait, in sled and in memory; `generation`: one overlay with its tally and its filter
-//! - [`merge_plan`]: which runs to merge, a pure decision
-//! - [`error`]: what can go wrong and what the caller does about it
+//! Where to start:
+//! - [`LsmStore`] (`store`): open, apply and view; `flush`, `compaction` and `run_files` add maintenance, and
+//!   `transfer` sends runs between voters
+//! - [`View`], [`Cursor`] (`view`): lookups and scans; `merge_iterator` combines the sources
+//! - [`Scrub`] (`scrub`): verifies all copies of a run
+//! - [`run`]: the file format, builder, reader and block cache
+//! - [`memtable`]: the trait and its in-memory and sled implementations
+//! - [`compaction_plan`]: chooses the runs to compact
+//! - [`error`]: errors and how to handle them
 //!
-//! Words:
-//! - **run**: rows in a sorted file at one index, with those that the log removed since the run before it
-//! - **overlay**: versions of rows, by (key, index), newer than the newest run
-//! - **set of runs**: runs that follow each other from the beginning of the log to an index: the rows at that index
-//! - **cut**: the overlay becomes a run; **merge**: neighbouring runs become one; **retire**: files that nothing names go
-//! - **removal**: a row that says that there is no such row, whatever older runs say
-//! - **tally**: a count and a sum of hashes; a run that is cut must have the one that was kept while applying
+//! Terms:
+//! - **run**: an immutable sorted file (SSTable) with the changes of a range of log indexes
+//! - **memtable**: the row versions that are newer than the newest run, by key and index
+//! - **run set**: contiguous runs from the start of the log to an index
+//! - **tombstone**: an entry that marks a row as deleted and hides it in older runs
 //!
-//! Deliberately not here: anything about what rows mean, the log, threads (the caller brings its own), and walking
-//! backwards.
+//! The crate starts no threads, does not access the log and supports only forward iteration.
 
 pub mod bounds;
 pub mod error;

@@ -1,5 +1,5 @@
-//! Carrying a merge out, in steps whose length the caller chooses. Neither readers nor the writer notice until the merged
-//! run takes the place of those that it was made from.
+//! Executes a compaction in steps of a size that the caller chooses. Readers and the writer are unaffected until the
+//! output atomically replaces the inputs.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,17 +20,15 @@ use crate::run::reader::Run;
 use crate::run_set::RunRef;
 use crate::view::Levels;
 
-/// How far a merge is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MergeProgress {
-    /// It goes on with another step.
     More {
-        /// How many bytes were read and written, or read back, so far.
+        /// Bytes merged or read back so far.
         done_bytes: u64,
-        /// How many it will be at most.
+        /// An upper bound on `done_bytes`.
         total_bytes: u64,
     },
-    /// The merged run has taken the place of its inputs. A new mark should name the set.
+    /// The output has replaced the inputs. The caller should write a checkpoint.
     Done(RunRef),
 }
 
@@ -38,11 +36,11 @@ pub enum MergeProgress {
 enum Stage {
     Writing(Merged, RunBuilder),
     ReadingBack(ReadBack),
-    /// Done, or failed: a merge that failed is begun again from its plan.
+    /// Finished or failed. A failed compaction must be restarted from its plan.
     Over,
 }
 
-/// One merge at a time: taken when it begins, given back when it is dropped.
+/// Ensures that only one compaction runs at a time.
 #[derive(Debug)]
 struct MergeTurn(Arc<Shared>);
 
@@ -52,7 +50,7 @@ impl Drop for MergeTurn {
     }
 }
 
-/// A merge under way. Dropped before it is done, it has changed nothing; [`Rows::retire`] removes its files.
+/// A compaction in progress. Dropping it changes nothing; [`LsmStore::remove_obsolete_runs`] removes its files.
 #[derive(Debug)]
 pub struct Merge {
     turn: MergeTurn,
@@ -64,7 +62,7 @@ pub struct Merge {
 }
 
 impl Rows {
-    /// The merge that is due, if one is. Its footer is estimated from those of the runs that it merges.
+    /// Plans the next compaction, if one is due. The output's footer size is estimated from the inputs.
     pub fn plan_merge(&self, policy: &MergePolicy) -> Option<MergePlan> {
         let levels = self.shared.levels();
         let index_bytes: BTreeMap<_, _> =
@@ -75,13 +73,13 @@ impl Rows {
         })
     }
 
-    /// Begins a merge, into as many copies as there are directories. Only one is under way at a time.
+    /// Starts a compaction that writes one copy to each directory. Fails if another is in progress.
     pub fn begin_merge(&self, plan: MergePlan, directories: &[PathBuf]) -> Result<Merge, RowsError> {
         if self.shared.merging.swap(true, Ordering::SeqCst) {
             return Err(RowsError::MergeUnderWay);
         }
         let turn = MergeTurn(self.shared.clone());
-        // Only merges take runs away, so what fits now fits until this merge is over.
+        // Only compactions remove runs, so the plan stays valid until this one ends.
         let levels = self.shared.levels();
         check(&plan, &self.run_set())?;
         let mut sources = Vec::with_capacity(plan.inputs.len());
@@ -99,8 +97,8 @@ impl Rows {
 }
 
 impl Merge {
-    /// Does some `budget_bytes` of work: rows read and written, or bytes read back. After an error the merge is over; begin
-    /// it again, into other directories where one could not be written.
+    /// Does about `budget_bytes` of merging or read-back. An error ends the compaction; restart it without the
+    /// directory that failed.
     pub fn step(&mut self, budget_bytes: u64) -> Result<MergeProgress, RowsError> {
         match std::mem::replace(&mut self.stage, Stage::Over) {
             Stage::Writing(mut merged, mut builder) => {
@@ -147,10 +145,10 @@ fn publish(shared: &Shared, plan: &MergePlan, run: Run) {
     shared.publish(|published| {
         let old = &published.levels;
         let start = old.runs.iter().position(|run| run.name().id == plan.inputs[0]);
-        let start = start.expect("only merges take runs away, and this is the only one");
+        let start = start.expect("the inputs exist, because no other compaction can remove them");
         let end = start + plan.inputs.len();
         let same = old.runs[start..end].iter().zip(&plan.inputs).all(|(run, id)| run.name().id == *id);
-        assert!(same, "a cut adds runs in front and nowhere else");
+        assert!(same, "flushes add runs only at the front");
         let mut runs = old.runs.clone();
         runs.splice(start..end, [Arc::new(run)]);
         Levels { active: old.active.clone(), frozen: old.frozen.clone(), runs }

@@ -1,32 +1,33 @@
-//! Which runs to merge next: a pure decision over a set of runs.
+//! Size-tiered compaction planning. No I/O.
 //!
-//! Runs of a like size are merged once there are some of them, so that a row is written again a number of times that grows
-//! with the logarithm of all rows. Only neighbours are merged, because a newer run's rows hide an older one's. What a row's
-//! removal hides can be forgotten only where nothing older is left: in a merge that includes the oldest run.
+//! Runs of similar size are compacted once there are enough of them, so write amplification is logarithmic in the total
+//! size. Only adjacent runs are compacted, because newer runs shadow older ones. Tombstones can be dropped only when
+//! the oldest run is included.
 //!
-//! Only merges that fit the size limits are planned. When the preferred merge is too large, a smaller one takes its place.
+//! If the preferred compaction exceeds the size limits, a smaller one is planned instead.
 
 use cairn_core::LogIndex;
 
 use crate::run::format::FOOTER_BYTES_MAX;
 use crate::run_set::{RUNS_MAX, RunId, RunRef, RunSet};
 
-/// Above this many runs, any neighbours that fit are merged. The rest of [`RUNS_MAX`] is left for flushes.
+/// Above this many runs, any adjacent runs that fit are compacted. The rest of [`RUNS_MAX`] is left for flushes.
 const RUNS_CROWDED: usize = RUNS_MAX - 8;
 
-/// When to merge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MergePolicy {
-    /// So many neighbours of a like size are merged. Fewer means fewer runs to ask and more bytes written.
+    /// The number of similar adjacent runs that triggers a compaction. A lower value trades write amplification for
+    /// read amplification.
     pub width_min: usize,
-    /// Beyond so many runs, neighbours are merged whatever their sizes. A walk through rows asks each of them.
+    /// Above this many runs, adjacent ones are compacted regardless of size, because a scan reads every run.
     pub runs_max: usize,
-    /// The most bytes that one merge reads.
+    /// The maximum total size of a compaction's inputs.
     pub input_bytes_max: u64,
-    /// The longest footer that a merge may be expected to produce.
+    /// The maximum estimated size of the output's footer.
     pub footer_bytes_max: u64,
-    /// Also merge all runs once a sixteenth of their rows are removals. For a node that is low on space: deleted rows would
-    /// otherwise keep their space until the newer runs are as large as the oldest, which cannot happen while writes are refused.
+    /// Also compact all runs once a sixteenth of the entries are tombstones. For a node that is low on space: deleted
+    /// rows would otherwise keep their space until the newer runs are as large as the oldest, which cannot happen while
+    /// writes are rejected.
     pub reclaims: bool,
 }
 
@@ -43,37 +44,29 @@ impl Default for MergePolicy {
     }
 }
 
-/// A merge that may be done: immutable data, which a checker can judge and which does no harm when it is done twice.
+/// A description of a compaction, which [`check`] can validate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MergePlan {
-    /// Neighbours in the set, newest first.
+    /// Adjacent runs, newest first.
     pub inputs: Vec<RunId>,
-    /// The merged run holds what the log wrote behind this index...
+    /// The output covers the log indexes in `(after, index]`.
     pub after: LogIndex,
-    /// ...up to this one.
     pub index: LogIndex,
-    /// Whether rows that say that a row was removed can be left out.
     pub drops_removals: bool,
-    /// How many bytes will be read, and at most written, for each copy.
+    /// Also an upper bound on the size of each output copy.
     pub input_bytes: u64,
-    /// How many rows will be read, and at most written.
     pub input_entries: u64,
 }
 
-/// Why a plan does not fit a set of runs. Plan again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum UnfitPlan {
-    /// It names a run that is not in the set, or runs that are no neighbours in that order.
-    #[error("the plan's runs are not neighbours in the set")]
+    #[error("the plan's runs are not adjacent in the run set")]
     NotNeighbours,
-    /// It merges nothing.
     #[error("the plan has fewer than two runs")]
     TooFew,
-    /// It would forget removals that still hide rows of an older run.
-    #[error("the plan drops removals and leaves out the oldest run")]
+    #[error("the plan drops tombstones but does not include the oldest run")]
     RemovalsNeeded,
-    /// Its sums are not those of its runs.
-    #[error("the plan does not describe its runs")]
+    #[error("the plan's totals do not match its runs")]
     Misdescribed,
 }
 
@@ -89,16 +82,16 @@ fn describe(runs: &[RunRef], start: usize, width: usize) -> MergePlan {
     }
 }
 
-/// The merge that is due, if one is. `footer_bytes` estimates the footer of a merge of the given runs.
+/// Plans the next compaction, if one is due. `footer_bytes` estimates the output's footer for the given inputs.
 pub fn plan(set: &RunSet, policy: &MergePolicy, footer_bytes: impl Fn(&[RunRef]) -> u64) -> Option<MergePlan> {
-    assert!(policy.width_min >= 2, "a merge has at least two runs");
+    assert!(policy.width_min >= 2, "a compaction has at least two inputs");
     assert!(policy.runs_max >= 1, "some runs remain");
     let runs = set.runs();
     let bytes = |run: &RunRef| run.file_bytes;
     let total = |inputs: &[RunRef]| inputs.iter().map(bytes).sum::<u64>();
     let fits =
         |inputs: &[RunRef]| total(inputs) <= policy.input_bytes_max && footer_bytes(inputs) <= policy.footer_bytes_max;
-    // What is newer has grown as large as what is oldest: merge all, and so get rid of what was removed and replaced.
+    // The newer runs have outgrown the oldest: compact everything to reclaim deleted and overwritten rows.
     let newer: u64 = runs.iter().rev().skip(1).map(bytes).sum();
     if runs.len() >= policy.width_min && runs.last().is_some_and(|oldest| newer >= oldest.file_bytes) && fits(runs) {
         return Some(describe(runs, 0, runs.len()));
@@ -107,7 +100,7 @@ pub fn plan(set: &RunSet, policy: &MergePolicy, footer_bytes: impl Fn(&[RunRef])
     if policy.reclaims && runs.len() >= 2 && removals > entries / 16 && fits(runs) {
         return Some(describe(runs, 0, runs.len()));
     }
-    // Neighbours of which none is larger than all the newer ones in the group together.
+    // Find adjacent runs in which none is larger than the sum of the newer ones.
     for start in 0..runs.len() {
         let mut sum = bytes(&runs[start]);
         let mut width = 1;
@@ -121,18 +114,18 @@ pub fn plan(set: &RunSet, policy: &MergePolicy, footer_bytes: impl Fn(&[RunRef])
             return Some(describe(runs, start, width));
         }
     }
-    // A run that is too large to merge with one of its own size does not count against `runs_max`. Otherwise, once there
-    // are that many of them, every flush would rewrite one.
+    // A run that is too large to compact with one of its own size does not count against `runs_max`. Otherwise, once
+    // there are that many of them, every flush would rewrite one.
     let full_sized = runs.iter().filter(|run| !fits(&[**run, **run])).count();
     let runs_max = (policy.runs_max + full_sized).min(RUNS_CROWDED);
-    // Too many all the same: the cheapest neighbours that bring the number down, as far as the limits allow.
+    // Still too many runs: choose the cheapest adjacent ones that reduce the count within the limits.
     (2..=(runs.len() + 1).saturating_sub(runs_max)).rev().find_map(|width| {
         let fitting = runs.windows(width).enumerate().filter(|(_, inputs)| fits(inputs));
         fitting.min_by_key(|(_, inputs)| total(inputs)).map(|(start, _)| describe(runs, start, width))
     })
 }
 
-/// Whether a plan fits a set: checked again before it is carried out, because a plan is only data.
+/// Validates a plan against the current run set before it is executed.
 pub fn check(plan: &MergePlan, set: &RunSet) -> Result<(), UnfitPlan> {
     let runs = set.runs();
     let (Some(newest), width) = (plan.inputs.first(), plan.inputs.len()) else { return Err(UnfitPlan::TooFew) };
@@ -188,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn like_sizes_are_merged_and_the_oldest_when_the_rest_outgrew_it() {
+    fn similar_sizes_are_compacted_and_oldest_when_outgrown() {
         assert_eq!(places(&[]), None);
         assert_eq!(places(&[64]), None);
         assert_eq!(places(&[64, 64, 64]), None);
@@ -200,13 +193,13 @@ mod tests {
     }
 
     #[test]
-    fn too_many_runs_are_merged_where_it_is_cheapest() {
+    fn excess_runs_are_compacted_where_cheapest() {
         let sizes: Vec<u64> = (0..14).map(|n| 3u64.pow(n)).collect();
         assert_eq!(places(&sizes), Some((vec![0, 1, 2], false)));
     }
 
     #[test]
-    fn oversized_merges_give_way_to_smaller_ones() {
+    fn oversized_compaction_falls_back_to_smaller_one() {
         let sizes = [10, 10, 10, 10, 1000, 1000];
         assert_eq!(places(&sizes), Some((vec![0, 1, 2, 3, 4, 5], true)));
         let by_input = MergePolicy { input_bytes_max: 1500, ..MergePolicy::default() };
@@ -226,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_is_checked_against_the_set() {
+    fn plan_is_validated_against_run_set() {
         let all = set(&[64, 64, 64, 64, 900]);
         let good = plan(&all, &MergePolicy::default()).unwrap();
         assert_eq!(check(&good, &all), Ok(()));
@@ -245,7 +238,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_full_set_shrinks_whenever_two_neighbours_fit(
+        fn full_set_shrinks_if_any_adjacent_pair_fits(
             sizes in prop::collection::vec(1u64..5000, RUNS_MAX),
             input_bytes_max in 1u64..20_000,
         ) {
@@ -255,7 +248,7 @@ mod tests {
         }
 
         #[test]
-        fn plans_fit_and_merging_comes_to_rest(sizes in prop::collection::vec(1u64..5000, 0..40)) {
+        fn plans_are_valid_and_compaction_terminates(sizes in prop::collection::vec(1u64..5000, 0..40)) {
             let mut sizes = sizes;
             let policy = MergePolicy::default();
             while let Some(plan) = plan(&set(&sizes), &policy) {

@@ -1,16 +1,13 @@
-//! Several sources of rows as one: in the order of keys, and for each key only what the newest source says.
+//! Merges sorted sources in key order. For equal keys, the newest source wins.
 
 use crate::error::RowsError;
 use crate::overlay::Row;
 use crate::overlay::cursor::OverlayCursor;
 use crate::run::cursor::RunCursor;
 
-/// One source of rows, in the order of their keys.
 #[derive(Debug)]
 pub enum Source {
-    /// What is newer than the newest run.
     Overlay(OverlayCursor),
-    /// A run.
     Run(RunCursor),
 }
 
@@ -44,10 +41,10 @@ impl Source {
     }
 }
 
-/// Sources from the newest to the oldest, merged.
+/// A merging iterator over memtables and runs.
 ///
-/// Most rows in a row come from one source. So beside the leader (the source with the least key; of equals, the newest)
-/// its rival is known (the least of the others): while the leader stays below the rival, nobody else is looked at.
+/// Consecutive rows usually come from one source. The iterator tracks the leader (the smallest key; the newest source
+/// on a tie) and the runner-up, and examines no other source while the leader stays ahead.
 #[derive(Debug)]
 pub struct Merged {
     sources: Vec<Source>,
@@ -56,14 +53,14 @@ pub struct Merged {
 }
 
 impl Merged {
-    /// Sources, newest first.
+    /// `sources` are ordered newest first.
     pub fn new(sources: Vec<Source>) -> Self {
         let mut merged = Self { sources, leader: None, rival: None };
         merged.settle();
         merged
     }
 
-    /// Whether source `a` comes before source `b`; a source that has ended comes last.
+    /// Whether source `a` sorts before source `b`. Exhausted sources sort last.
     fn precedes(&self, a: usize, b: usize) -> bool {
         match (self.sources[a].key(), self.sources[b].key()) {
             (Some(x), Some(y)) => (x, a) < (y, b),
@@ -82,19 +79,18 @@ impl Merged {
         }
     }
 
-    /// The key of the next row.
     pub fn key(&self) -> Option<&[u8]> {
         self.leader.and_then(|leader| self.sources[leader].key())
     }
 
-    /// The next row, removals among them.
+    /// Returns the next row, including tombstones.
     pub fn next_row(&mut self) -> Result<Option<Row>, RowsError> {
         let Some(leader) = self.leader else { return Ok(None) };
         let Some(row) = self.sources[leader].row() else { return Ok(None) };
         self.sources[leader].advance()?;
         let rival_key = self.rival.and_then(|rival| self.sources[rival].key());
         if rival_key == Some(row.0.as_ref()) {
-            // Older sources have the same key, and what they say is no longer so.
+            // Skip the shadowed versions in older sources.
             for source in &mut self.sources {
                 if source.key() == Some(row.0.as_ref()) {
                     source.advance()?;
@@ -107,7 +103,7 @@ impl Merged {
         Ok(Some(row))
     }
 
-    /// Forward to the first row whose key is not less than `key`; never back.
+    /// Advances to the first key that is at least `key`. Never moves backward.
     pub fn seek(&mut self, key: &[u8]) -> Result<(), RowsError> {
         for source in &mut self.sources {
             source.seek(key)?;

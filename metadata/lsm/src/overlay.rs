@@ -1,8 +1,7 @@
-//! What is newer than the newest run: every version of every row that the log wrote since, by (row key, index).
+//! The memtable: all row versions that are newer than the newest run, by key and log index.
 //!
-//! An overlay is only ever added to. It is not cleaned version by version: when a run has taken over what it holds, the
-//! whole overlay is dropped as soon as no view reads it any more. It is never a copy that matters: it is thrown away at
-//! every start and filled again from the log.
+//! A memtable is append-only. After a flush it is dropped as a whole once no view uses it. It is never durable: every
+//! start discards it and replays the log.
 
 pub mod cursor;
 pub mod memory;
@@ -17,58 +16,47 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_core::LogIndex;
 
-/// A row as a source of rows has it: `None` says that the row was removed here, whatever older sources say.
+/// A key and its value. `None` is a tombstone.
 pub type Row = (Bytes, Option<Bytes>);
 
-/// One version of one row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Version {
-    /// The row's key.
     pub key: Bytes,
-    /// The log index that wrote it.
     pub index: LogIndex,
-    /// What it wrote; `None` removes the row.
+    /// `None` is a tombstone.
     pub value: Option<Bytes>,
 }
 
-/// The overlay's store failed. Nothing is lost: discard the overlay, open the rows again and apply the log behind the
-/// last run once more.
+/// The memtable's storage failed. No data is lost: reopen the store and replay the log after the last run.
 #[derive(Debug, thiserror::Error)]
 pub enum OverlayError {
-    /// The store reported an error.
-    #[error("the overlay's store failed: {0}")]
+    #[error("memtable storage failed: {0}")]
     Store(#[source] ::sled::Error),
-    /// The store panicked while it was opened.
-    #[error("the overlay's store panicked while it was opened: {0}")]
+    #[error("sled panicked while opening a memtable: {0}")]
     Panicked(String),
-    /// A directory for it could not be made or emptied.
-    #[error("the overlay's directory {path}: {source}")]
+    #[error("memtable directory {path}: {source}")]
     Directory {
-        /// Which directory.
         path: std::path::PathBuf,
-        /// What the system said.
         source: std::io::Error,
     },
-    /// The store returned something that was never put into it.
-    #[error("the overlay returned an entry that nobody wrote: {0}")]
+    #[error("the memtable contains a corrupt entry: {0}")]
     Foreign(&'static str),
 }
 
-/// Versions of rows, ordered by key and then newest first. One writer, any number of readers.
+/// Row versions, ordered by key and then newest first. One writer, any number of readers.
 ///
-/// A reader asks as of an index and never sees a later version, so a half-written log entry is invisible to it. Pages are
-/// filled from a moving tree; that is exact all the same, because versions up to the index asked for no longer change.
+/// Reads are as of an index, so a partly written log entry is invisible. Paging is consistent despite concurrent
+/// writes, because versions up to that index no longer change.
 pub trait Overlay: Send + Sync + Debug + 'static {
-    /// Adds what one log index wrote. A (key, index) pair comes once; a second one is a broken invariant. Where it fails
-    /// in the middle, some of the rows are there: the overlay is not to be used any more.
+    /// Adds the changes of one log index. Each (key, index) pair must be unique. After an error some rows may have been
+    /// written, and the memtable must not be used again.
     fn write(&self, index: LogIndex, effects: &[Row]) -> Result<(), OverlayError>;
 
-    /// The newest version of a row at an index: `None` where this overlay knows nothing of it, `Some(None)` where it was
-    /// removed.
+    /// The newest version at or before `at`: `None` if there is none, `Some(None)` for a tombstone.
     fn get(&self, key: &[u8], at: LogIndex) -> Result<Option<Option<Bytes>>, OverlayError>;
 
-    /// Appends the newest version at an index of up to `limit` rows from `from` (included) to `to` (excluded) in the
-    /// order of their keys. Fewer than `limit` means that there are no more.
+    /// Appends up to `limit` rows in `[from, to)` as of `at`, in key order. Fewer than `limit` means the end of the
+    /// range.
     fn page(
         &self,
         from: &[u8],
@@ -78,8 +66,7 @@ pub trait Overlay: Send + Sync + Debug + 'static {
         out: &mut Vec<Row>,
     ) -> Result<(), OverlayError>;
 
-    /// Appends up to `limit` versions behind a place, all of them, in order. Fewer than `limit` means that there are no
-    /// more.
+    /// Appends up to `limit` versions that follow `after`, in order. Fewer than `limit` means the end.
     fn versions(
         &self,
         after: Option<(&[u8], LogIndex)>,
@@ -88,9 +75,8 @@ pub trait Overlay: Send + Sync + Debug + 'static {
     ) -> Result<(), OverlayError>;
 }
 
-/// Where overlays come from: one after each cut.
+/// Creates an empty memtable for each flush.
 pub trait Overlays: Send + Sync + Debug + 'static {
-    /// An empty overlay.
     fn fresh(&self) -> Result<Arc<dyn Overlay>, OverlayError>;
 }
 

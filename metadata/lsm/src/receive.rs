@@ -1,11 +1,12 @@
-//! Runs from one voter to another: sent in pieces of whole, checked blocks; written in as many copies as runs have, read
-//! back, and only then taken as the rows.
+//! Transfers runs between voters for snapshots. They are sent in pieces of whole, verified blocks, then written to all
+//! copies and read back before they are installed.
 //!
 //! ```text
-//! Rows::piece ~~~> Incoming::write -> Incoming::finish (synced, read back) -> Rows::open_set -> Rows::install
+//! LsmStore::read_piece ~~~> IncomingRun::write -> IncomingRun::finish (synced, read back) -> LsmStore::open_set -> LsmStore::install
 //! ```
-//! A run's name has its hash, so it does not matter who sent it, or how often it took. While somebody holds [`Receiving`],
-//! nobody removes files of runs that come: they must be there when a mark that names them is written.
+//!
+//! A [`RunRef`] includes the run's hash, so the sender and the number of attempts do not matter. A [`RunReceiver`]
+//! protects incoming files from removal, because they must exist when a checkpoint refers to them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,22 +26,20 @@ use crate::run::reader::{Run, open_copy};
 use crate::run_set::{RunId, RunRef, RunSet};
 use crate::view::Levels;
 
-/// After so many bytes a run that comes is synced, although nothing needs it yet: what is synced only at its end keeps the
-/// device busy for as long as the whole takes.
+/// Sync periodically. A single sync at the end would occupy the device for too long.
 const SYNC_BYTES: u64 = 8 << 20;
 
-/// A part of a run's file.
+/// A contiguous part of a run's file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Piece {
-    /// Its bytes, which follow those of the piece before.
     pub bytes: Bytes,
-    /// The block that the next piece begins with; none behind the last.
+    /// The first block of the next piece, or `None` after the last.
     pub next: Option<u32>,
 }
 
 impl Rows {
-    /// The piece of a run that begins with a block, the first one with block 0: whole blocks, at least one, until there are
-    /// so many bytes. `None` for a run that is not in the set any more, and for a block that it does not have.
+    /// Reads whole blocks from `block` on, at least one and until `bytes_max` is reached. The first piece includes the
+    /// header, and the last the footer. Returns `None` if the run or block does not exist.
     pub fn piece(&self, run: RunId, block: u32, bytes_max: usize) -> Result<Option<Piece>, RowsError> {
         let levels = self.shared.levels();
         let Some(run) = levels.runs.iter().find(|open| open.name().id == run) else { return Ok(None) };
@@ -64,10 +63,10 @@ impl Rows {
         Ok(Some(Piece { bytes: bytes.freeze(), next }))
     }
 
-    /// Runs of these names are about to come: until this is dropped nobody removes their files. What came `before` is kept
-    /// only where it has one of these names.
+    /// Protects the files of these runs from removal until the result is dropped. Runs protected by `before` are
+    /// released unless they are listed again.
     pub fn receive(&self, names: &[RunRef], before: Option<Receiving>) -> Receiving {
-        // Taken out first: what is left of it takes the same lock when it goes.
+        // Take the ids first, because dropping `before` acquires the same lock.
         let let_go = before.map(|mut before| std::mem::take(&mut before.ids)).unwrap_or_default();
         let mut building = lock(&self.shared.building);
         for id in &let_go {
@@ -78,8 +77,7 @@ impl Rows {
         Receiving { shared: self.shared.clone(), ids }
     }
 
-    /// Opens the runs of a set that is to become the rows, each from every directory that has a sound copy. Readers notice
-    /// nothing.
+    /// Opens the runs of a set for [`Self::install`], using every intact copy. Readers are not affected.
     pub fn open_set(&self, set: &RunSet, directories: &[PathBuf]) -> Result<OpenSet, RowsError> {
         let shared = &self.shared;
         let open = shared.levels();
@@ -97,10 +95,10 @@ impl Rows {
         Ok(OpenSet { index: set.index(), runs, active: shared.fresh_generation()? })
     }
 
-    /// Takes an open set as the rows, in place of everything. Its index must lie ahead. Not while a merge or a cut is under
-    /// way; a cut that was begun is given up. Who reads an earlier view goes on reading it.
+    /// Replaces the store's contents with a set at a later index. Existing views stay valid, and a frozen memtable is
+    /// discarded.
     ///
-    /// On an error nothing has changed.
+    /// Must not run during a flush or compaction. On error, nothing has changed.
     pub fn install(&self, set: OpenSet) -> Result<(), RowsError> {
         let shared = &self.shared;
         let _maintenance = lock(&shared.maintenance);
@@ -113,17 +111,17 @@ impl Rows {
         let OpenSet { index, runs, active } = set;
         let _writer = lock(&shared.writer);
         let mut published = lock(&shared.published);
-        assert!(index > published.index, "rows at {} are not taken back to {index}", published.index);
+        assert!(index > published.index, "cannot install index {index} over the newer index {}", published.index);
         published.index = index;
         let replaced = std::mem::replace(&mut published.levels, Arc::new(Levels { active, frozen: None, runs }));
         drop(published);
-        // It may close files.
+        // Drop outside the lock, because this may close files.
         drop(replaced);
         Ok(())
     }
 }
 
-/// Runs that were opened to become the rows.
+/// A run set that is ready to be installed.
 #[derive(Debug)]
 pub struct OpenSet {
     index: LogIndex,
@@ -131,7 +129,7 @@ pub struct OpenSet {
     active: Arc<Generation>,
 }
 
-/// Keeps the files of runs that come from being removed.
+/// Protects the files of incoming runs from removal.
 #[derive(Debug)]
 pub struct Receiving {
     shared: Arc<Shared>,
@@ -148,8 +146,8 @@ impl Drop for Receiving {
 }
 
 impl Receiving {
-    /// Whether the run is open already, or every one of these directories has all of it, because it came before. Reads all
-    /// of it then, and makes it durable: whoever wrote it may not have come that far.
+    /// Whether the run is already open, or complete in every directory from an earlier attempt. In the second case it
+    /// is verified and synced, because that attempt may have been interrupted.
     pub fn is_here(&self, name: &RunRef, directories: &[PathBuf]) -> bool {
         if self.shared.levels().runs.iter().any(|run| run.name() == name) {
             return true;
@@ -163,7 +161,7 @@ impl Receiving {
         })
     }
 
-    /// Begins to write a run into these directories. What stood there under its name goes.
+    /// Starts writing a run to these directories, replacing existing files.
     pub fn begin(&self, name: &RunRef, directories: &[PathBuf]) -> Result<Incoming, RowsError> {
         let files = self.shared.options.files.clone();
         let mut copies = Vec::with_capacity(directories.len());
@@ -181,7 +179,7 @@ impl Receiving {
     }
 }
 
-/// A run that is being written as it comes.
+/// A run that is being received.
 #[derive(Debug)]
 pub struct Incoming {
     files: Arc<dyn Files>,
@@ -197,7 +195,7 @@ impl Incoming {
     pub fn write(&mut self, piece: &Bytes) -> Result<(), RowsError> {
         let end = self.at + piece.len() as u64;
         if end > self.name.file_bytes {
-            let why = RunRefusal::Damaged("it is longer than its name says");
+            let why = RunRefusal::Damaged("the file is longer than its recorded size");
             return Err(RowsError::ReadBack(BadCopy { path: self.copies[0].path.clone(), why }));
         }
         for copy in &self.copies {
@@ -219,7 +217,7 @@ impl Incoming {
         Ok(())
     }
 
-    /// All has come: makes every copy durable and reads it back, every byte.
+    /// Syncs every copy and verifies it by reading it back.
     pub fn finish(mut self) -> Result<(), RowsError> {
         self.sync()?;
         for directory in &self.directories {

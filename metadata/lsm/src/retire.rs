@@ -1,4 +1,4 @@
-//! Removing the files of runs that nothing needs any more, and putting sound copies where they are missing.
+//! Removes obsolete run files and repairs missing or corrupt copies.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,35 +16,31 @@ use crate::run::reader::{Run, open_copy};
 use crate::run_set::{RunId, RunSet};
 use crate::scrub::readable;
 
-/// What was removed, and where that was not possible.
 #[derive(Debug, Default)]
 pub struct Retired {
-    /// How many files were removed.
     pub removed: usize,
-    /// Directories and files that failed. What is left there does no harm; it takes room until the next time.
+    /// Paths that could not be listed or removed. They only use space until the next attempt.
     pub failed: Vec<(PathBuf, io::Error)>,
 }
 
-/// What became of a run's copies.
 #[derive(Debug, Default)]
 pub struct Mended {
-    /// How many copies were whole.
+    /// The number of copies that were already intact.
     pub sound: usize,
-    /// Copies that were written anew.
+    /// The copies that were rewritten.
     pub written: Vec<PathBuf>,
 }
 
 impl Rows {
-    /// Removes the files of every run in these directories that is named neither by `acknowledged` nor by the set as it is
-    /// now. `acknowledged` is what the newest mark names of which the log has said that it is durable: removing more than
-    /// that would leave a start with a mark whose runs are gone.
+    /// Removes run files that belong neither to `acknowledged` nor to the current set. `acknowledged` must be the set
+    /// of the latest durable checkpoint, which a restart would open.
     ///
-    /// Views that still read a removed run go on reading it. Files that are no runs are left alone.
+    /// Existing views can still read removed runs. Other files are left alone.
     pub fn retire(&self, acknowledged: &RunSet, directories: &[PathBuf]) -> Retired {
         let mut retired = Retired::default();
         for directory in directories {
             if let Err((path, error)) = self.retire_in(acknowledged, directory, &mut retired.removed) {
-                tracing::warn!(path = %path.display(), %error, "a run that is not needed could not be removed");
+                tracing::warn!(path = %path.display(), %error, "failed to remove an obsolete run; will retry");
                 retired.failed.push((path, error));
             }
         }
@@ -59,8 +55,8 @@ impl Rows {
     ) -> Result<(), (PathBuf, io::Error)> {
         let files = self.shared.options.files.as_ref();
         let here = |error| (directory.to_owned(), error);
-        // In this order: a file that is listed was begun before; if it is no longer being written by now, it is in the set
-        // that is looked at after that.
+        // The order matters: a listed file was created earlier, so if it is no longer pending and was published, it is
+        // in the set that is read last.
         let listed: Vec<RunId> = files
             .list(directory)
             .map_err(here)?
@@ -81,16 +77,16 @@ impl Rows {
         if *removed > before { files.sync_dir(directory).map_err(here) } else { Ok(()) }
     }
 
-    /// The runs that are open in fewer than so many copies: a directory was lost, or a copy was refused. To be mended.
+    /// The runs with fewer than `copies` open copies, which need repair.
     pub fn short_of(&self, copies: usize) -> Vec<RunId> {
         let levels = self.shared.levels();
         levels.runs.iter().filter(|run| run.copies().all().len() < copies).map(|run| run.name().id).collect()
     }
 
-    /// Reads every byte of a run's copies in these directories, and writes a copy anew wherever it is missing or not what
-    /// it should be. Copies in other directories are left out from then on. For a thread that may block.
+    /// Verifies a run's copy in each directory and rewrites those that are missing or corrupt. Copies in other
+    /// directories are no longer used. Blocks.
     ///
-    /// Does nothing for a run that is no longer in the set.
+    /// Does nothing if the run is no longer in the set.
     pub fn mend(&self, run: RunId, directories: &[PathBuf]) -> Result<Mended, RowsError> {
         let _maintenance = lock(&self.shared.maintenance);
         let levels = self.shared.levels();
@@ -98,7 +94,7 @@ impl Rows {
         let files = &self.shared.options.files;
         let mut mended = Mended::default();
         let mut copies = Vec::with_capacity(directories.len());
-        // A bad copy goes only where a whole one can be written in its place.
+        // Remove a bad copy only if every block is readable from some copy.
         let mut known_readable = false;
         for directory in directories {
             let path = directory.join(run.name().id.file_name());
@@ -112,7 +108,7 @@ impl Rows {
                         readable(run)?;
                         known_readable = true;
                     }
-                    tracing::info!(run = %run.name().id, copy = %bad, "a copy of a run is written anew");
+                    tracing::info!(run = %run.name().id, copy = %bad, "rewriting a missing or corrupt copy of a run");
                     copies.push(rewrite(files, directory, &bad, run)?);
                     mended.written.push(path);
                 }
@@ -130,7 +126,7 @@ fn check_whole(files: &dyn Files, path: &Path, run: &Arc<Run>) -> Result<Copy, B
     match ReadBack::new(*run.name(), vec![copy.clone()]).step(u64::MAX) {
         Ok(_) => Ok(copy),
         Err(RowsError::ReadBack(bad)) => Err(bad),
-        Err(_) => unreachable!("reading back fails in one way only"),
+        Err(_) => unreachable!("read-back returns only ReadBack errors"),
     }
 }
 

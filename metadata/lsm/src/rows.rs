@@ -1,4 +1,4 @@
-//! The rows: one writer applies what the log says, any number of readers look at them as they are at an index.
+//! The LSM store: one writer applies log entries, and readers take snapshots.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -18,71 +18,64 @@ use crate::run::reader::Run;
 use crate::run_set::{RunId, RunSet};
 use crate::view::{Levels, View};
 
-/// What rows are built on.
 #[derive(Debug, Clone)]
 pub struct RowsOptions {
-    /// Where runs are.
     pub files: Arc<dyn Files>,
-    /// Where overlays come from: sled, or memory in a simulation.
+    /// Creates memtables. Simulations use the in-memory implementation.
     pub overlays: Arc<dyn Overlays>,
-    /// Where the names of runs come from.
+    /// Generates run ids.
     pub entropy: Arc<dyn Entropy>,
-    /// How many bytes of blocks are kept in memory, for all runs together.
+    /// The size of the block cache, shared by all runs.
     pub cache_bytes: usize,
 }
 
-/// What readers see: replaced as one, under one lock, so that a view never pairs an index with levels that lack it.
+/// The state visible to readers. One lock covers both fields, so a view's levels always contain its index.
 #[derive(Debug)]
 pub(crate) struct Published {
     pub index: LogIndex,
     pub levels: Arc<Levels>,
 }
 
-/// What an operator wants to know about rows, and what decides when to cut.
+/// Statistics for monitoring and flush scheduling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RowsStats {
-    /// The last index that was applied.
     pub applied: LogIndex,
-    /// How many bytes of keys and values the active overlay holds.
+    /// The size of the keys and values in the active memtable.
     pub overlay_bytes: u64,
-    /// How many versions of rows it holds.
     pub overlay_versions: u64,
-    /// Whether a cut was begun and has not ended: its overlay is still read from.
+    /// Whether a frozen memtable is waiting to be flushed.
     pub cut_unfinished: bool,
-    /// How many bytes of keys and values that overlay holds.
+    /// The size of the keys and values in the frozen memtable.
     pub frozen_bytes: u64,
-    /// How many runs there are.
     pub runs: usize,
-    /// How many bytes one copy of each takes.
+    /// The total size of one copy of each run.
     pub run_bytes: u64,
-    /// How many rows they have, removals and hidden ones among them.
+    /// Entries in all runs, including tombstones and shadowed rows.
     pub run_entries: u64,
-    /// How many bytes of memory their footers and filters take.
+    /// Memory used by footers and Bloom filters.
     pub pinned_bytes: usize,
-    /// How many bytes of blocks are cached.
     pub cached_bytes: usize,
 }
 
-/// What only the writer knows.
 #[derive(Debug, Default)]
 pub(crate) struct Writer {
-    /// Set while a log index is applied. Found set by the next one, it tells that a part of an index is in the overlay,
-    /// where a later index would bring it to light.
+    /// Set while an index is being applied. If it stays set, the memtable holds part of an index, which publishing a
+    /// later index would expose.
     half_applied: bool,
 }
 
 pub(crate) struct Shared {
     pub options: RowsOptions,
     pub published: Mutex<Published>,
-    /// Held while a log index is applied, and while the overlay is exchanged.
+    /// Held while applying an index and while swapping the memtable.
     pub writer: Mutex<Writer>,
-    /// One cut or mending at a time.
+    /// Serializes flushes and repairs.
     pub maintenance: Mutex<()>,
-    /// One merge at a time.
+    /// Set while a compaction is in progress.
     pub merging: AtomicBool,
-    /// Set when an overlay was found to lie. Nothing more is applied on top of it.
+    /// Set when a memtable is found to be corrupt. Further applies are rejected.
     lies: AtomicBool,
-    /// Runs whose files are being written: nobody removes them.
+    /// Runs whose files are being written and must not be removed.
     pub building: Mutex<BTreeSet<RunId>>,
     pub cache: Arc<BlockCache>,
     pub reports: Arc<DamageReports>,
@@ -95,8 +88,7 @@ impl core::fmt::Debug for Shared {
     }
 }
 
-/// Every lock here guards data that is whole whenever the lock is free, so a thread that panicked while it held one has
-/// left nothing half done.
+/// Ignores poisoning, because the guarded data is consistent even after a panic.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -115,18 +107,17 @@ impl Shared {
         run_set_of(&self.levels().runs)
     }
 
-    /// The overlay lies: nothing more is applied on top of it.
+    /// Marks the memtable as corrupt.
     pub fn stop(&self) {
         self.lies.store(true, Ordering::SeqCst);
     }
 
-    /// Whether the overlay can no longer be believed. Waits for the writer.
+    /// Whether the memtable is corrupt or partly applied. Waits for the writer.
     pub fn is_stopped(&self) -> bool {
         lock(&self.writer).half_applied || self.lies.load(Ordering::SeqCst)
     }
 
-    /// Exchanges what readers see for what `change` makes of it. What it replaces is let go of behind the lock: it may
-    /// close files.
+    /// Replaces the published levels. The old ones are dropped outside the lock, because that may close files.
     pub fn publish(&self, change: impl FnOnce(&Published) -> Levels) {
         let mut published = lock(&self.published);
         let levels = Arc::new(change(&published));
@@ -138,10 +129,10 @@ impl Shared {
 
 pub(crate) fn run_set_of(runs: &[Arc<Run>]) -> RunSet {
     let index = runs.first().map_or(LogIndex(0), |run| run.name().index);
-    RunSet::new(index, runs.iter().map(|run| *run.name()).collect()).expect("open runs follow each other")
+    RunSet::new(index, runs.iter().map(|run| *run.name()).collect()).expect("open runs are contiguous")
 }
 
-/// Keeps a run's files from being removed while it is written.
+/// Protects a run's files from removal while it is written.
 #[derive(Debug)]
 pub(crate) struct Building {
     shared: Arc<Shared>,
@@ -149,10 +140,10 @@ pub(crate) struct Building {
 }
 
 impl Building {
-    /// Takes a name that was never used.
+    /// Allocates a new run id.
     pub fn begin(shared: &Arc<Shared>) -> Self {
         let id = RunId(shared.options.entropy.next_u64());
-        assert!(lock(&shared.building).insert(id), "64 random bits do not come twice");
+        assert!(lock(&shared.building).insert(id), "random run ids are unique");
         Self { shared: shared.clone(), id }
     }
 }
@@ -163,15 +154,15 @@ impl Drop for Building {
     }
 }
 
-/// The rows of one voter. Cheap to clone: clones are the same rows.
+/// The metadata rows of one voter. Clones share the same store.
 #[derive(Debug, Clone)]
 pub struct Rows {
     pub(crate) shared: Arc<Shared>,
 }
 
 impl Rows {
-    /// Opens the runs that a mark in the log names, each from every directory that has a sound copy, and begins an empty
-    /// overlay. The caller then applies the log from the index behind the set's.
+    /// Opens the runs of a checkpoint, using every intact copy, with an empty memtable. The caller then replays the log
+    /// after the set's index.
     pub fn open(options: RowsOptions, set: &RunSet, directories: &[PathBuf]) -> Result<Self, RowsError> {
         let cache = Arc::new(BlockCache::new(options.cache_bytes));
         let reports = Arc::new(DamageReports::default());
@@ -198,8 +189,8 @@ impl Rows {
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// Applies everything that one log index changed: readers see all of it or nothing. A row comes once among the
-    /// effects, and indexes grow; an index without effects may be left out.
+    /// Atomically applies the changes of one log index. Keys must be distinct, and indexes increasing. Indexes without
+    /// changes may be skipped.
     pub fn apply(&self, index: LogIndex, effects: &[Row]) -> Result<(), RowsError> {
         assert!(effects.len() <= EFFECTS_MAX, "{} effects of one log index", effects.len());
         let mut writer = lock(&self.shared.writer);
@@ -221,36 +212,33 @@ impl Rows {
         Ok(())
     }
 
-    /// The last index that was applied.
     pub fn applied(&self) -> LogIndex {
         lock(&self.shared.published).index
     }
 
-    /// The rows as they are now.
+    /// Returns a snapshot at the last applied index.
     pub fn view(&self) -> View {
         let published = lock(&self.shared.published);
         View::new(published.index, published.levels.clone())
     }
 
-    /// The runs as they are now. A mark that names them may be written at any time; until one is acknowledged, the runs
-    /// of the one before it stay.
+    /// The current runs, which can be checkpointed at any time. The previous checkpoint's runs must be kept until the
+    /// new one is durable.
     pub fn run_set(&self) -> RunSet {
         self.shared.run_set()
     }
 
-    /// Damage that reads went around since this was last asked. [`Self::mend`] puts sound copies in its place.
+    /// Returns and clears the corruption that reads have encountered. [`Self::repair_run`] repairs it.
     pub fn take_damage(&self) -> Vec<Damage> {
         self.shared.reports.take()
     }
 
-    /// How many bytes of keys and values were applied since the last cut: compare it with
-    /// [`CUT_BYTES`](crate::CUT_BYTES) after each change.
+    /// The size of the active memtable, to compare with [`FLUSH_BYTES`](crate::FLUSH_BYTES).
     pub fn overlay_bytes(&self) -> u64 {
         let active = self.shared.levels().active.clone();
         active.content().content_bytes
     }
 
-    /// How much there is.
     pub fn stats(&self) -> RowsStats {
         let (applied, levels) = {
             let published = lock(&self.shared.published);

@@ -1,11 +1,11 @@
-//! A run: rows in a sorted file that never changes, as they were at one index of the log.
+//! Runs: immutable sorted files (SSTables).
 //!
 //! ```text
-//! header | block | block | ... | footer: a hash for each block, filter | trailer: the run's hash
+//! header | block | block | ... | footer: a hash for each block, Bloom filter | trailer: the run's hash
 //! ```
 //!
-//! The run's hash covers header and footer, the footer's hashes cover the blocks: whoever knows the run's hash (a mark in
-//! the log does) can check every byte on its own, without reading the rest. The layout is in `docs/formats/runs.md`.
+//! The run's hash covers the header and footer, and the footer's hashes cover the blocks. Given the hash from a
+//! checkpoint, any block can be verified without reading the others. The layout is in `docs/formats/runs.md`.
 
 pub mod block;
 pub mod build;

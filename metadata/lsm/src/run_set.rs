@@ -1,4 +1,5 @@
-//! The set of runs that are the rows at an index: what a mark in the log names, and all that a start needs to know.
+//! The set of runs that make up the store at an index. A checkpoint record contains it, and it is all that is needed to
+//! open the store.
 
 use core::fmt;
 use core::str::FromStr;
@@ -8,16 +9,14 @@ use minicbor::{Decode, Encode};
 
 use crate::run::format::RunHash;
 
-/// The most runs in a set. Merging keeps it far lower; this bounds what is decoded.
+/// Bounds decoding. Compaction normally keeps the count far lower.
 pub const RUNS_MAX: usize = 64;
 
-/// The longest encoded set.
 pub const RUN_SET_BYTES_MAX: usize = 8 * 1024;
 
-/// The version of the encoded set that is written.
 pub const RUN_SET_VERSION: u8 = 1;
 
-/// The name of a run: 64 random bits, so that no attempt that was cut short ever stands in another's way.
+/// 64 random bits, so that the files of an interrupted attempt never collide with a later one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct RunId(#[n(0)] pub u64);
@@ -25,12 +24,11 @@ pub struct RunId(#[n(0)] pub u64);
 impl RunId {
     const PREFIX: &str = "run-";
 
-    /// The run whose file has this name; `None` for a file that is no run.
+    /// Returns `None` if the name is not that of a run file.
     pub fn from_file_name(name: &str) -> Option<Self> {
         name.strip_prefix(Self::PREFIX)?.parse().ok()
     }
 
-    /// The name of its files.
     pub fn file_name(self) -> String {
         format!("{}{self}", Self::PREFIX)
     }
@@ -48,9 +46,8 @@ impl fmt::Debug for RunId {
     }
 }
 
-/// A text that is not the name of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a run's name has 16 hexadecimal digits")]
+#[error("a run id must have 16 hexadecimal digits")]
 pub struct InvalidRunId;
 
 impl FromStr for RunId {
@@ -65,36 +62,31 @@ impl FromStr for RunId {
     }
 }
 
-/// One run as a set names it: enough to find it, to know that it is the right one, and to plan with.
+/// Describes a run well enough to find it, verify it and plan compactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct RunRef {
-    /// Its name.
     #[n(0)]
     pub id: RunId,
-    /// It holds what the log wrote behind this index...
+    /// The run covers the log indexes in `(after, index]`.
     #[n(1)]
     pub after: LogIndex,
-    /// ...up to this one.
     #[n(2)]
     pub index: LogIndex,
-    /// How long its file is.
     #[n(3)]
     pub file_bytes: u64,
-    /// How many rows it has, removals among them.
+    /// The number of entries, including tombstones.
     #[n(4)]
     pub entries: u64,
-    /// How many of them say that a row was removed.
     #[n(5)]
     pub removals: u64,
-    /// The hash of all of it.
     #[n(6)]
     pub hash: RunHash,
 }
 
-/// The runs that are the rows at an index.
+/// Contiguous runs from the start of the log to an index.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode)]
 pub struct RunSet {
-    /// The index. The log is applied again from the next one on.
+    /// Log replay starts after this index.
     #[n(0)]
     index: LogIndex,
     /// Newest first.
@@ -102,65 +94,59 @@ pub struct RunSet {
     runs: Vec<RunRef>,
 }
 
-/// Bytes that are not a set of runs.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRunSet {
-    /// Cut off, overlong or nonsensical. The mark that it stood in is damaged.
-    #[error("malformed set of runs: {0}")]
+    /// The checkpoint record is damaged.
+    #[error("malformed run set: {0}")]
     Malformed(String),
-    /// Written by a later release: start that release.
-    #[error("set of runs of version {found}, this release knows up to {RUN_SET_VERSION}")]
+    /// Written by a newer release.
+    #[error("run set has version {found}, but this release supports up to {RUN_SET_VERSION}; run a newer release")]
     Newer {
-        /// The version that stands there.
         found: u8,
     },
 }
 
 impl RunSet {
-    /// The runs that follow each other without a gap from the beginning of the log to `index`, newest first. What is
-    /// wrong with them, otherwise.
+    /// Validates that the runs, newest first, cover the log from its start to `index` without gaps.
     pub fn new(index: LogIndex, runs: Vec<RunRef>) -> Result<Self, InvalidRunSet> {
         let malformed = |what: &str| InvalidRunSet::Malformed(what.to_owned());
         if runs.len() > RUNS_MAX {
-            return Err(malformed("more runs than a set can have"));
+            return Err(malformed("too many runs"));
         }
         let mut expected = index;
         for run in &runs {
             if run.index != expected || run.after >= run.index {
-                return Err(malformed("runs that do not follow each other"));
+                return Err(malformed("runs are not contiguous"));
             }
             if run.removals > run.entries {
-                return Err(malformed("more removals than rows"));
+                return Err(malformed("more tombstones than entries"));
             }
             expected = run.after;
         }
         if expected != LogIndex(0) {
-            return Err(malformed("no run holds the beginning of the log"));
+            return Err(malformed("no run covers the start of the log"));
         }
         let mut ids: Vec<_> = runs.iter().map(|run| run.id).collect();
         ids.sort_unstable();
         if ids.windows(2).any(|pair| pair[0] == pair[1]) {
-            return Err(malformed("one run twice"));
+            return Err(malformed("duplicate run id"));
         }
         Ok(Self { index, runs })
     }
 
-    /// The set of a log from which nothing was cut yet.
+    /// The set before the first flush.
     pub fn empty() -> Self {
         Self::default()
     }
 
-    /// The index whose rows these are.
     pub fn index(&self) -> LogIndex {
         self.index
     }
 
-    /// The runs, newest first.
     pub fn runs(&self) -> &[RunRef] {
         &self.runs
     }
 
-    /// Whether it names a run.
     pub fn names(&self, id: RunId) -> bool {
         self.runs.iter().any(|run| run.id == id)
     }
@@ -169,12 +155,12 @@ impl RunSet {
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![RUN_SET_VERSION];
         minicbor::encode(self, &mut bytes)
-            .expect("a vector takes every byte, and the fields encode without conditions");
+            .expect("encoding to a Vec cannot fail");
         assert!(bytes.len() <= RUN_SET_BYTES_MAX, "an encoded set of {} bytes", bytes.len());
         bytes
     }
 
-    /// The inverse of [`Self::encode`], checked as [`Self::new`] does.
+    /// Decodes and validates a set.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidRunSet> {
         let malformed = |what: String| InvalidRunSet::Malformed(what);
         if bytes.len() > RUN_SET_BYTES_MAX {
@@ -190,7 +176,7 @@ impl RunSet {
         let mut decoder = minicbor::Decoder::new(rest);
         let set: Self = decoder.decode().map_err(|error| malformed(error.to_string()))?;
         if decoder.position() != rest.len() {
-            return Err(malformed("bytes behind the set".to_owned()));
+            return Err(malformed("trailing bytes".to_owned()));
         }
         Self::new(set.index, set.runs)
     }
@@ -213,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn sets_survive_and_the_largest_fits() {
+    fn run_set_round_trips_at_maximum_size() {
         let all = (0..RUNS_MAX as u64).map(|n| run(u64::MAX - n, u64::MAX - 1 - n, u64::MAX - n));
         let mut runs: Vec<_> = all.collect();
         runs.last_mut().unwrap().after = LogIndex(0);
@@ -223,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn sets_with_gaps_overlaps_or_twins_are_refused() {
+    fn gaps_overlaps_and_duplicates_are_rejected() {
         assert!(RunSet::new(LogIndex(9), vec![run(1, 5, 9), run(2, 0, 5)]).is_ok());
         for (index, runs) in [
             (9, vec![run(1, 5, 9), run(2, 0, 4)]),
@@ -238,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_bytes_are_refused() {
+    fn invalid_bytes_are_rejected() {
         let bytes = RunSet::new(LogIndex(9), vec![run(1, 0, 9)]).unwrap().encode();
         for length in 0..bytes.len() {
             assert!(matches!(RunSet::decode(&bytes[..length]), Err(InvalidRunSet::Malformed(_))), "{length}");
@@ -253,12 +239,12 @@ mod tests {
         assert!(refusal.to_string().contains("version 2") && refusal.to_string().contains("up to 1"));
         assert!(RunSet::decode(&[0; 3]).is_err());
         assert!(RunSet::decode(&vec![1; RUN_SET_BYTES_MAX + 1]).is_err());
-        // A list that claims to be endless must not be believed.
+        // A huge declared array length must not cause an allocation.
         assert!(RunSet::decode(&[1, 0x82, 0, 0x9b, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff]).is_err());
     }
 
     #[test]
-    fn file_names_are_told_from_others() {
+    fn only_run_file_names_are_parsed() {
         let id = RunId(0xAB);
         assert_eq!(id.file_name(), "run-00000000000000ab");
         assert_eq!(RunId::from_file_name(&id.file_name()), Some(id));

@@ -1,24 +1,20 @@
-//! A count and a sum of hashes over an overlay's entries: kept while they are applied, and again while a run is written
-//! from them. When both agree, the run holds what was applied and nothing else.
-//!
-//! A sum does not depend on the order, so the writer's order (by index) and the reader's (by key) give the same one.
+//! An order-independent digest of memtable entries. It is computed when entries are applied (in index order) and again
+//! when they are flushed (in key order). If both match, the run contains exactly what was applied.
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
-/// How many entries there are, and the sum of their hashes modulo 2^128.
+/// The number of entries and the sum of their hashes modulo 2^128.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Tally {
-    /// How many entries.
     pub count: u64,
-    /// The sum of their hashes.
     pub sum: u128,
 }
 
 impl Tally {
-    /// Takes one entry in. Key and index are the seed of the value's hash, so that no entry passes for another. The sum is kept for
-    /// as long as the process runs, and what it finds is chance and mistakes: a quick hash will do.
+    /// The key and index seed the value's hash. The digest is never stored and guards only against corruption and bugs,
+    /// so a non-cryptographic hash suffices.
     pub fn add(&mut self, key: &[u8], index: LogIndex, value: Option<&Bytes>) {
         let place = xxh3_64_with_seed(key, index.0);
         let seed = if value.is_some() { place } else { !place };
@@ -42,7 +38,7 @@ mod tests {
     }
 
     #[test]
-    fn order_does_not_matter_and_everything_else_does() {
+    fn digest_depends_on_content_but_not_order() {
         let all = tally(&[("a", 1, Some("x")), ("b", 2, None)]);
         assert_eq!(all, tally(&[("b", 2, None), ("a", 1, Some("x"))]));
         for other in [

@@ -1,4 +1,4 @@
-//! The rows as they were at one index, for as long as somebody holds on to that.
+//! Snapshot reads.
 
 use core::ops::ControlFlow;
 use std::sync::Arc;
@@ -14,18 +14,18 @@ use crate::overlay::cursor::OverlayCursor;
 use crate::run::cursor::{Reading, RunCursor};
 use crate::run::reader::Run;
 
-/// An overlay that takes no more rows, and the last index whose rows it took.
+/// An immutable memtable and the last index that it contains.
 #[derive(Debug, Clone)]
 pub(crate) struct Frozen {
     pub generation: Arc<Generation>,
     pub index: LogIndex,
 }
 
-/// Everything that rows are read from, newest first. Never changed, only replaced.
+/// All sources of rows, newest first. Replaced as a whole, never modified.
 #[derive(Debug, Clone)]
 pub(crate) struct Levels {
     pub active: Arc<Generation>,
-    /// Until the run that is cut from it is there.
+    /// Present until it has been flushed.
     pub frozen: Option<Frozen>,
     /// Newest first.
     pub runs: Vec<Arc<Run>>,
@@ -37,8 +37,8 @@ impl Levels {
     }
 }
 
-/// The rows at one index. Cheap to make and to clone; exact for as long as it lives, whatever is applied, cut or merged
-/// meanwhile. It keeps the overlay and the runs that it reads from going away, so nobody should hold one for hours.
+/// A consistent snapshot at one index, unaffected by later applies, flushes and compactions. It is cheap to create and
+/// clone, but pins its memtables and runs, so it should not be held for hours.
 #[derive(Debug, Clone)]
 pub struct View {
     index: LogIndex,
@@ -50,12 +50,11 @@ impl View {
         Self { index, levels }
     }
 
-    /// The index.
     pub fn index(&self) -> LogIndex {
         self.index
     }
 
-    /// The value of a row. It may share the memory of a block; whoever keeps it for long copies it.
+    /// The result may share a block's memory. Copy it to keep it for long.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowsError> {
         let hash = KeyHash::of(key);
         for overlay in self.levels.overlays() {
@@ -71,7 +70,7 @@ impl View {
         Ok(None)
     }
 
-    /// A cursor over the rows from `from` (included) to `to` (excluded; `None` is the end of all rows).
+    /// A cursor over `[from, to)`. `None` means no upper bound.
     pub fn cursor(&self, from: &[u8], to: Option<&[u8]>) -> Result<Cursor, RowsError> {
         let to = to.map(Bytes::copy_from_slice);
         let mut sources = Vec::with_capacity(2 + self.levels.runs.len());
@@ -85,7 +84,7 @@ impl View {
         Ok(Cursor { merged: Merged::new(sources), to })
     }
 
-    /// Visits the rows of a range in the order of their keys until the visitor breaks.
+    /// Visits the rows in `[from, to)` in key order until the visitor breaks.
     pub fn scan(
         &self,
         from: &[u8],
@@ -102,7 +101,7 @@ impl View {
     }
 }
 
-/// A walk through the rows of a view, forward only. It holds what it reads from, so it outlives its view.
+/// A forward cursor. It pins its sources, so it can outlive its view.
 #[derive(Debug)]
 pub struct Cursor {
     merged: Merged,
@@ -110,7 +109,6 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    /// The next row; `None` at the end of the range.
     pub fn next_row(&mut self) -> Result<Option<(Bytes, Bytes)>, RowsError> {
         loop {
             let Some(key) = self.merged.key() else { return Ok(None) };
@@ -123,8 +121,8 @@ impl Cursor {
         }
     }
 
-    /// Forward to the first row whose key is not less than `key`, so that a listing passes over everything below a
-    /// delimiter for the price of a lookup. Never back: a key behind the cursor changes nothing.
+    /// Advances to the first key that is at least `key`; never moves backward. It costs about one lookup, which lets
+    /// listings skip common prefixes.
     pub fn seek(&mut self, key: &[u8]) -> Result<(), RowsError> {
         self.merged.seek(key)
     }

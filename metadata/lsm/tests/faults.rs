@@ -1,5 +1,4 @@
-//! What disks do: damage in one copy and in all, files that are cut off, foreign or newer, power that goes in the midst of
-//! anything, devices that fail, and an overlay that lies.
+//! Fault tests: corrupt, truncated, foreign and newer run files, power failures, I/O errors and corrupt memtables.
 
 #![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
@@ -15,7 +14,7 @@ use cairn_lsm::run::format::RunRefusal;
 use cairn_lsm::{MemoryOverlays, Overlays, Row, Rows, RowsError, RunSet};
 use harness::*;
 
-/// A machine with one run of some blocks, freshly opened so that nothing is cached.
+/// A store with one multi-block run, reopened so that nothing is cached.
 fn with_a_run(seed: u64) -> (Machine, Rows, RunSet) {
     let mut machine = Machine::new(seed);
     let rows = machine.open(&RunSet::empty()).unwrap();
@@ -31,7 +30,7 @@ fn path_of(set: &RunSet, drive: usize) -> std::path::PathBuf {
 }
 
 #[test]
-fn a_damaged_block_is_served_from_another_copy_and_reported_and_mended() {
+fn damaged_block_is_read_from_other_copy_and_repaired() {
     let (machine, rows, set) = with_a_run(1);
     machine.files.flip_bit(&path_of(&set, 0), 5000, 3).unwrap();
     machine.files.set_unreadable(&path_of(&set, 1), 5000..5001).unwrap();
@@ -47,7 +46,7 @@ fn a_damaged_block_is_served_from_another_copy_and_reported_and_mended() {
 
     let mended = rows.mend(set.runs()[0].id, &directories()).unwrap();
     assert_eq!((mended.sound, mended.written), (1, vec![path_of(&set, 0), path_of(&set, 1)]));
-    // Now the only copy that was sound goes.
+    // Remove the only copy that was originally intact.
     machine.files.shared().remove(&path_of(&set, 2)).unwrap();
     let rows = machine.open(&set).unwrap();
     assert_exact(&machine, &rows.view());
@@ -55,7 +54,7 @@ fn a_damaged_block_is_served_from_another_copy_and_reported_and_mended() {
 }
 
 #[test]
-fn a_block_that_is_damaged_everywhere_is_a_typed_error_and_other_blocks_are_served() {
+fn block_damaged_in_all_copies_fails_only_that_block() {
     let (machine, rows, set) = with_a_run(2);
     for drive in 0..3 {
         machine.files.flip_bit(&path_of(&set, drive), 5000 + drive as u64, 0).unwrap();
@@ -78,11 +77,11 @@ fn every_bit_of_a_run_is_covered_by_a_check() {
     let path = path_of(&set, 0);
     let expected = machine.map(set.index());
     let length = set.runs()[0].file_bytes;
-    // A stride that is prime to everything in the file, and all of its first and last bytes.
+    // Every 97th byte, and all of the first and last bytes.
     for offset in (0..128).chain((128..length - 128).step_by(97)).chain(length - 128..length) {
         machine.files.flip_bit(&path, offset, (offset % 8) as u8).unwrap();
         let read = Rows::open(machine.options(), &set, &directories()).and_then(|rows| read_all(&rows.view()));
-        // The trailer's head repeats what is known from elsewhere; a flip there is found or does no harm.
+        // Part of the trailer is redundant, so a flip there is either detected or harmless.
         assert!(read.is_err() || read.is_ok_and(|found| found == expected && offset > length - 64), "byte {offset}");
         machine.files.flip_bit(&path, offset, (offset % 8) as u8).unwrap();
     }
@@ -97,7 +96,7 @@ fn refusal(machine: &Machine, set: &RunSet) -> RunRefusal {
 }
 
 #[test]
-fn missing_truncated_foreign_newer_and_misnamed_runs_are_refused_by_name() {
+fn invalid_run_files_yield_specific_errors() {
     let (mut machine, rows, set) = with_a_run(4);
     let files = machine.files.shared();
     let path = path_of(&set, 0);
@@ -126,7 +125,7 @@ fn missing_truncated_foreign_newer_and_misnamed_runs_are_refused_by_name() {
     assert!(matches!(found, RunRefusal::Newer { found: 2 }));
     assert!(found.to_string().contains("version 2"), "{found}");
 
-    // A sound run under another run's name.
+    // An intact run under another run's file name.
     machine.apply(&rows, vec![put("b", "1")]);
     let other = rows.cut(&directories()).unwrap().unwrap();
     files.rename(&directories()[0].join(other.id.file_name()), &path).unwrap();
@@ -134,11 +133,11 @@ fn missing_truncated_foreign_newer_and_misnamed_runs_are_refused_by_name() {
 
     files.remove(&path).unwrap();
     assert!(matches!(refusal(&machine, &set), RunRefusal::Missing));
-    // One sound copy elsewhere is enough.
+    // One intact copy is enough.
     assert_exact(&machine, &machine.open(&set).unwrap().view());
 }
 
-/// A cut, a merge, marks and removals, as an owner does them; calls `marked` where a mark is acknowledged.
+/// Flushes, compacts and removes runs. `checkpointed` is updated at each durable checkpoint.
 fn work(machine: &mut Machine, rows: &Rows, marked: &mut RunSet) -> Result<(), RowsError> {
     for round in 0..3 {
         let effects: Vec<Row> = (0..40).map(|n| put(&format!("k{n:02}"), &format!("{round}"))).collect();
@@ -154,7 +153,7 @@ fn work(machine: &mut Machine, rows: &Rows, marked: &mut RunSet) -> Result<(), R
 }
 
 #[test]
-fn power_that_goes_anywhere_leaves_what_the_newest_mark_names() {
+fn latest_checkpoint_survives_power_failure_at_any_point() {
     let total = {
         let mut machine = Machine::new(0);
         let rows = machine.open(&RunSet::empty()).unwrap();
@@ -173,7 +172,7 @@ fn power_that_goes_anywhere_leaves_what_the_newest_mark_names() {
             machine.files.crash();
             let rows = machine.open(&marked).unwrap_or_else(|error| panic!("seed {seed}, after {after}: {error}"));
             assert_exact(&machine, &rows.view());
-            // And it goes on from there: what the crash has left behind is in nobody's way.
+            // Files left by the crash do not interfere with further work.
             work(&mut machine, &rows, &mut marked).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
             assert_exact(&machine, &rows.view());
             for directory in directories() {
@@ -184,7 +183,7 @@ fn power_that_goes_anywhere_leaves_what_the_newest_mark_names() {
 }
 
 #[test]
-fn a_cut_or_merge_that_fails_changes_nothing_and_can_be_done_again() {
+fn failed_flush_or_compaction_can_be_retried() {
     let operations = [Operation::Name, Operation::Write, Operation::Sync, Operation::SyncDir, Operation::Read];
     for (seed, operation) in operations.into_iter().enumerate() {
         let mut machine = Machine::new(seed as u64);
@@ -206,11 +205,11 @@ fn a_cut_or_merge_that_fails_changes_nothing_and_can_be_done_again() {
         assert_eq!(rows.run_set(), before);
         assert!(rows.stats().cut_unfinished);
         machine.files.set_plan(FaultPlan::default());
-        // Rows go on being applied and read meanwhile.
+        // Applies and reads continue after the failure.
         machine.apply(&rows, vec![put("a000001", "newer"), removal("a000002")]);
         assert_exact(&machine, &rows.view());
         rows.cut(&directories()).unwrap().unwrap();
-        assert_eq!(rows.run_set().index(), LogIndex(10), "the overlay of the first attempt is written first");
+        assert_eq!(rows.run_set().index(), LogIndex(10), "the frozen memtable is flushed first");
         rows.cut(&directories()).unwrap().unwrap();
         assert_eq!(rows.run_set().index(), LogIndex(11));
         assert_exact(&machine, &rows.view());
@@ -230,7 +229,7 @@ fn a_cut_or_merge_that_fails_changes_nothing_and_can_be_done_again() {
 }
 
 #[test]
-fn a_full_disk_is_an_error_with_a_path_and_no_more() {
+fn full_disk_fails_flush_with_path() {
     let mut machine = Machine::new(9);
     let rows = machine.open(&RunSet::empty()).unwrap();
     fill(&mut machine, &rows, "a", 1000);
@@ -238,14 +237,14 @@ fn a_full_disk_is_an_error_with_a_path_and_no_more() {
     let error = rows.cut(&directories()).unwrap_err();
     assert!(matches!(&error, RowsError::Write { .. }) && error.to_string().contains("/drive"), "{error}");
     assert_exact(&machine, &rows.view());
-    // The attempt's files are removed, and so there is room again where more drives have been given.
+    // Remove the partial files and retry with more capacity.
     rows.retire(&rows.run_set(), &directories());
     machine.files.set_plan(FaultPlan::default());
     rows.cut(&directories()).unwrap();
     assert_exact(&machine, &machine.open(&rows.run_set()).unwrap().view());
 }
 
-/// An overlay in which one row cannot be written.
+/// A memtable that fails to write one key.
 #[derive(Debug)]
 struct Failing(Arc<dyn Overlay>);
 
@@ -291,7 +290,7 @@ impl Overlay for Failing {
 }
 
 #[test]
-fn an_index_that_was_applied_in_part_stays_invisible_and_stops_the_rows() {
+fn partly_applied_index_is_invisible_and_stops_store() {
     let mut machine = Machine::with_overlays(8, Arc::new(FailingOverlays));
     let rows = machine.open(&RunSet::empty()).unwrap();
     machine.apply(&rows, vec![put("a", "1"), put("b", "1")]);
@@ -303,7 +302,7 @@ fn an_index_that_was_applied_in_part_stays_invisible_and_stops_the_rows() {
     assert!(matches!(rows.cut(&directories()), Err(RowsError::Stopped)));
 }
 
-/// An overlay whose walk leaves out a row, or shows it with another value.
+/// A memtable whose iteration omits or alters one row.
 #[derive(Debug)]
 struct Lying {
     inner: Arc<dyn Overlay>,
@@ -356,7 +355,7 @@ impl Overlay for Lying {
 }
 
 #[test]
-fn no_run_is_cut_from_an_overlay_that_lies() {
+fn corrupt_memtable_is_not_flushed() {
     for leaves_out in [true, false] {
         let mut machine = Machine::with_overlays(5, Arc::new(LyingOverlays(leaves_out)));
         let rows = machine.open(&RunSet::empty()).unwrap();
@@ -366,7 +365,7 @@ fn no_run_is_cut_from_an_overlay_that_lies() {
         assert_eq!(rows.run_set(), RunSet::empty());
         assert!(matches!(rows.apply(LogIndex(11), &[]), Err(RowsError::Stopped)));
         assert!(matches!(rows.cut(&directories()), Err(RowsError::Stopped)));
-        // Filled again from the log, in an overlay that does not lie.
+        // Replay the log into a working memtable.
         machine.overlays = Arc::new(MemoryOverlays);
         let rows = machine.open(&RunSet::empty()).unwrap();
         rows.cut(&directories()).unwrap();
@@ -375,7 +374,7 @@ fn no_run_is_cut_from_an_overlay_that_lies() {
 }
 
 #[test]
-fn one_merge_at_a_time_and_only_one_that_fits() {
+fn compaction_is_exclusive_and_validates_its_plan() {
     let mut machine = Machine::new(6);
     let rows = machine.open(&RunSet::empty()).unwrap();
     for n in 0..3 {
@@ -385,7 +384,7 @@ fn one_merge_at_a_time_and_only_one_that_fits() {
     let plan = plan_of(&rows.run_set(), 0, 2);
     let mut merge = rows.begin_merge(plan.clone(), &directories()).unwrap();
     assert!(matches!(rows.begin_merge(plan.clone(), &directories()), Err(RowsError::MergeUnderWay)));
-    // A merge that is dropped half way leaves files that the next removal takes.
+    // The files of an abandoned compaction are removed as obsolete.
     merge.step(1).unwrap();
     assert_eq!(rows.retire(&rows.run_set(), &directories()).removed, 0);
     drop(merge);
@@ -398,7 +397,7 @@ fn one_merge_at_a_time_and_only_one_that_fits() {
 }
 
 #[test]
-fn a_view_outlives_the_files_that_it_reads() {
+fn view_outlives_removed_run_files() {
     let mut machine = Machine::new(7);
     let rows = machine.open(&RunSet::empty()).unwrap();
     fill(&mut machine, &rows, "a", 300);
@@ -422,7 +421,7 @@ fn a_view_outlives_the_files_that_it_reads() {
 }
 
 #[test]
-fn reading_back_finds_a_copy_that_nobody_has_read() {
+fn scrub_finds_corruption_in_unread_copy() {
     let (machine, rows, set) = with_a_run(12);
     let run = set.runs()[0].id;
     let read_back = || {
@@ -442,7 +441,7 @@ fn reading_back_finds_a_copy_that_nobody_has_read() {
 }
 
 #[test]
-fn a_bad_copy_stays_where_no_whole_one_can_take_its_place() {
+fn bad_copy_is_kept_if_it_cannot_be_rebuilt() {
     let (machine, rows, set) = with_a_run(13);
     for drive in 0..3 {
         machine.files.flip_bit(&path_of(&set, drive), 5000 + drive as u64, 0).unwrap();

@@ -1,5 +1,5 @@
-//! Rows against a map: whatever is applied, cut, merged, retired and reopened, every view is exactly the log at its index,
-//! for as long as it lives.
+//! Model-based test: every view matches the log at its index, across applies, flushes, compactions, removals and
+//! restarts.
 
 #![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
@@ -17,7 +17,7 @@ use proptest::prelude::*;
 #[derive(Debug, Clone)]
 enum Step {
     Apply(Vec<Row>),
-    /// Indexes that change no row: the log has those, too.
+    /// A log index without changes.
     Skip,
     Hold,
     Release,
@@ -27,7 +27,7 @@ enum Step {
         width: usize,
         step_bytes: u64,
     },
-    /// A merge during which a cut takes place.
+    /// A flush during a compaction.
     MergeAroundCut,
     Mark,
     Retire,
@@ -70,7 +70,7 @@ struct World {
     machine: Machine,
     rows: Rows,
     views: Vec<View>,
-    /// What the newest acknowledged mark names.
+    /// The run set of the latest durable checkpoint.
     marked: RunSet,
 }
 
@@ -155,7 +155,7 @@ fn check_range(machine: &Machine, view: &View, from: &[u8], to: &[u8], seek: &[u
     .unwrap();
     assert_eq!(found, expected.iter().take(7).cloned().collect::<Vec<_>>());
 
-    // Two rows, then a jump: forward it skips, backward it changes nothing.
+    // Read two rows and seek. A backward seek has no effect.
     let mut cursor = view.cursor(from, Some(to)).unwrap();
     let mut found = Vec::new();
     for _ in 0..2 {
@@ -174,7 +174,7 @@ fn check_range(machine: &Machine, view: &View, from: &[u8], to: &[u8], seek: &[u
 proptest! {
     #![proptest_config(ProptestConfig { cases: 96, max_shrink_iters: 2000, ..ProptestConfig::default() })]
     #[test]
-    fn every_view_is_the_log_at_its_index(seed: u64, steps in prop::collection::vec(step(), 1..60)) {
+    fn views_match_model(seed: u64, steps in prop::collection::vec(step(), 1..60)) {
         let mut world = World::new(Machine::new(seed));
         for step in steps {
             world.take(step);
@@ -186,7 +186,7 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 12, max_shrink_iters: 200, ..ProptestConfig::default() })]
     #[test]
-    fn the_same_holds_over_sled(seed: u64, steps in prop::collection::vec(step(), 1..60)) {
+    fn views_match_model_with_sled(seed: u64, steps in prop::collection::vec(step(), 1..60)) {
         let directory = tempfile::tempdir().unwrap();
         let overlays = Arc::new(SledOverlays::discard_and_open(directory.path()).unwrap());
         let mut world = World::new(Machine::with_overlays(seed, overlays));
@@ -198,7 +198,7 @@ proptest! {
 }
 
 #[test]
-fn the_same_seed_and_steps_write_the_same_bytes() {
+fn same_seed_writes_same_bytes() {
     let run = || {
         let mut machine = Machine::new(42);
         let rows = machine.open(&RunSet::empty()).unwrap();
@@ -213,7 +213,7 @@ fn the_same_seed_and_steps_write_the_same_bytes() {
 }
 
 #[test]
-fn a_removal_is_forgotten_only_when_nothing_older_is_left() {
+fn tombstones_are_dropped_only_with_oldest_run() {
     let mut machine = Machine::new(1);
     let rows = machine.open(&RunSet::empty()).unwrap();
     machine.apply(&rows, vec![put("gone", "1"), put("kept", "1")]);
@@ -224,7 +224,7 @@ fn a_removal_is_forgotten_only_when_nothing_older_is_left() {
     rows.cut(&directories()).unwrap();
 
     let newer = merge_all(rows.begin_merge(plan_of(&rows.run_set(), 0, 2), &directories()).unwrap(), 100).unwrap();
-    assert_eq!((newer.entries, newer.removals), (2, 1), "the removal still hides the row in the oldest run");
+    assert_eq!((newer.entries, newer.removals), (2, 1), "the tombstone still hides the row in the oldest run");
     assert_exact(&machine, &rows.view());
     let all = merge_all(rows.begin_merge(plan_of(&rows.run_set(), 0, 2), &directories()).unwrap(), 100).unwrap();
     assert_eq!((all.entries, all.removals), (2, 0));
@@ -232,7 +232,7 @@ fn a_removal_is_forgotten_only_when_nothing_older_is_left() {
 }
 
 #[test]
-fn an_entry_becomes_visible_whole_while_cuts_and_merges_go_on() {
+fn apply_is_atomic_during_flush_and_compaction() {
     const ENTRIES: u64 = 3000;
     const KEYS: u64 = 8;
     let machine = Machine::new(3);

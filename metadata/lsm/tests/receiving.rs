@@ -1,4 +1,4 @@
-//! Runs that go from one machine to another, piece by piece: what arrives is what was sent, or it is not taken.
+//! Tests of run transfer between stores.
 
 #![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
@@ -9,7 +9,7 @@ use cairn_core::LogIndex;
 use cairn_lsm::{Incoming, Piece, Receiving, Rows, RowsError, RunRef, RunSet};
 use harness::*;
 
-/// A machine with two runs of some blocks.
+/// A store with two multi-block runs.
 fn sender() -> (Machine, Rows) {
     let mut machine = Machine::new(1);
     let rows = machine.open(&RunSet::empty()).unwrap();
@@ -52,7 +52,7 @@ fn take_all(from: &Rows, to: &Rows, bytes: usize) -> Receiving {
 }
 
 #[test]
-fn what_was_sent_becomes_the_rows_and_who_reads_goes_on_reading() {
+fn received_runs_are_installed_and_old_views_survive() {
     let (machine, from) = sender();
     let set = from.run_set();
     for bytes in [1, 9_000, 1 << 30] {
@@ -67,11 +67,11 @@ fn what_was_sent_becomes_the_rows_and_who_reads_goes_on_reading() {
         assert_exact(&machine, &to.view());
         assert_exact(&other, &before);
         assert_eq!(to.run_set(), set);
-        // And so after a start.
+        // The runs survive a restart.
         let again = Rows::open(other.options(), &set, &directories()).unwrap();
         assert_exact(&machine, &again.view());
         assert!(again.short_of(3).is_empty());
-        // The log goes on behind it.
+        // Later entries can be applied.
         let next = LogIndex(set.index().0 + 1);
         to.apply(next, &[put("new", "1")]).unwrap();
         assert_eq!(to.view().get(b"new").unwrap().unwrap(), "1");
@@ -79,7 +79,7 @@ fn what_was_sent_becomes_the_rows_and_who_reads_goes_on_reading() {
 }
 
 #[test]
-fn what_is_changed_on_the_way_is_not_taken() {
+fn corrupted_transfer_is_rejected() {
     let (_, from) = sender();
     let name = from.run_set().runs()[1];
     let sent = pieces(&from, &name, 5_000);
@@ -112,13 +112,13 @@ fn what_is_changed_on_the_way_is_not_taken() {
     refused(&sent[1..]);
     let set = RunSet::new(name.index, vec![name]).unwrap();
     assert!(matches!(to.open_set(&set, &directories()), Err(RowsError::RunUnavailable { .. })));
-    // Whatever was left behind is in nobody's way.
+    // Leftover files do not prevent a retry.
     take(receiving.begin(&name, &directories()).unwrap(), &sent).unwrap();
     assert!(receiving.is_here(&name, &directories()));
 }
 
 #[test]
-fn nobody_removes_what_comes_until_it_is_given_up() {
+fn incoming_runs_are_protected_until_released() {
     let (_, from) = sender();
     let set = from.run_set();
     let other = Machine::new(4);
@@ -126,7 +126,7 @@ fn nobody_removes_what_comes_until_it_is_given_up() {
     let receiving = take_all(&from, &to, 9_000);
     let left = || run_files(&other, &directories()[0]).len();
     assert_eq!((to.retire(&RunSet::empty(), &directories()).removed, left()), (0, 2));
-    // The next offer has one of them still.
+    // The next snapshot still includes one of the runs.
     let receiving = to.receive(&set.runs()[..1], Some(receiving));
     assert_eq!((to.retire(&RunSet::empty(), &directories()).removed, left()), (3, 1));
     drop(receiving);
@@ -134,7 +134,7 @@ fn nobody_removes_what_comes_until_it_is_given_up() {
 }
 
 #[test]
-fn a_run_or_a_block_that_is_not_there_is_not_sent() {
+fn missing_run_or_block_is_not_sent() {
     let (_, from) = sender();
     let name = from.run_set().runs()[0];
     let blocks = pieces(&from, &name, 1).len() as u32;

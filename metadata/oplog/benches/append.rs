@@ -1,5 +1,5 @@
-//! What an append costs: alone against a bare write and fdatasync, and many at once, on three directories and on one.
-//! Directories are made below `CAIRN_BENCH_DIR`, or where the system keeps temporary files.
+//! Benchmarks of append latency, compared with a raw write and fdatasync, and of concurrent appends on one and three
+//! drives. Uses `CAIRN_BENCH_DIR`, or the system's temporary directory.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
@@ -61,7 +61,7 @@ async fn many(log: &OpLog, next: &mut u64) {
     tidy(log, *next).await;
 }
 
-/// 64 who each wait for their own answer before they come again, sixteen times.
+/// 64 closed-loop clients that append 16 times each.
 async fn crowd(log: &OpLog, next: &mut u64) {
     let first = *next;
     let index = std::sync::Arc::new(std::sync::Mutex::new(first));
@@ -70,7 +70,7 @@ async fn crowd(log: &OpLog, next: &mut u64) {
         tokio::spawn(async move {
             for _ in 0..16 {
                 let completion = {
-                    let mut index = index.lock().expect("nobody panics");
+                    let mut index = index.lock().expect("no task panicked");
                     let completion = log.append(entry(*index)).expect("room");
                     *index += 1;
                     completion
@@ -80,7 +80,7 @@ async fn crowd(log: &OpLog, next: &mut u64) {
         })
     });
     for client in clients.collect::<Vec<_>>() {
-        client.await.expect("nobody panics");
+        client.await.expect("no task panicked");
     }
     *next = first + CONCURRENT * 16;
     tidy(log, *next).await;
@@ -92,8 +92,8 @@ async fn tidy(log: &OpLog, next: u64) {
     }
 }
 
-/// A lone append on one directory, on three, and a bare write and fdatasync of one block and of two, by turns: what else
-/// the disk is doing changes from one second to the next, so figures that are taken one after the other tell nothing.
+/// Compares a single append on one and three drives with a raw write and fdatasync of one and two blocks. The cases are
+/// interleaved because disk latency varies too much over time for consecutive runs to be comparable.
 fn lone_by_turns(runtime: &Runtime) {
     const TURNS: usize = 400;
     let root = directory();
@@ -106,7 +106,7 @@ fn lone_by_turns(runtime: &Runtime) {
     let mut times: [Vec<Duration>; 4] = Default::default();
     for turn in 0..TURNS {
         for which in 0..names.len() {
-            // Each goes first, second, third and fourth equally often.
+            // Rotate the order, so that each case runs in each position equally often.
             let which = (which + turn) % names.len();
             let start = Instant::now();
             match which {
@@ -121,7 +121,7 @@ fn lone_by_turns(runtime: &Runtime) {
             times[which].push(start.elapsed());
         }
     }
-    println!("lone append of 1 KiB, {TURNS} turns: least, median, nine of ten");
+    println!("single append of 1 KiB, {TURNS} rounds: min, median, p90");
     for (name, mut times) in names.into_iter().zip(times) {
         times.sort_unstable();
         println!("  {name:16} {:>9.1?} {:>9.1?} {:>9.1?}", times[0], times[TURNS / 2], times[TURNS * 9 / 10]);
@@ -139,7 +139,7 @@ fn appends(c: &mut Criterion) {
             let root = directory();
             let log = open(&runtime, root.path(), drives, under_way);
             let mut next = 0;
-            group.bench_function(format!("{drives} drives, {under_way} groups under way"), |b| {
+            group.bench_function(format!("{drives} drives, {under_way} groups in flight"), |b| {
                 b.iter(|| runtime.block_on(many(&log, &mut next)));
             });
         }
@@ -153,7 +153,7 @@ fn appends(c: &mut Criterion) {
             let root = directory();
             let log = open(&runtime, root.path(), drives, under_way);
             let mut next = 0;
-            group.bench_function(format!("{drives} drives, {under_way} groups under way"), |b| {
+            group.bench_function(format!("{drives} drives, {under_way} groups in flight"), |b| {
                 b.iter(|| runtime.block_on(crowd(&log, &mut next)));
             });
         }

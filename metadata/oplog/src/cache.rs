@@ -1,13 +1,12 @@
-//! Entries in memory: all that are under way, and the recent ones as far as the bound goes.
+//! The in-memory entry cache. It holds all entries that are not yet durable, and recent ones up to a size limit.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-/// What an entry costs beside its bytes, so that many small ones are bounded too.
+/// A per-entry charge, so that the number of small entries is bounded too.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// Entries by index.
 #[derive(Debug)]
 pub(crate) struct EntryCache {
     entries: BTreeMap<u64, Bytes>,
@@ -31,21 +30,21 @@ impl EntryCache {
         self.entries.get(&index)
     }
 
-    /// Entries from this index on are gone.
+    /// Removes entries from `from_index` on.
     pub fn truncate(&mut self, from_index: u64) {
         let gone = self.entries.split_off(&from_index);
         self.bytes -= gone.values().map(cost).sum::<usize>();
     }
 
-    /// Entries up to this index are gone.
+    /// Removes entries up to and including `up_to_index`.
     pub fn purge(&mut self, up_to_index: u64) {
         while self.entries.first_key_value().is_some_and(|(&first, _)| first <= up_to_index) {
             self.pop_first();
         }
     }
 
-    /// Keeps to the bound, oldest first. Those from an index on are under way, and stay whatever they cost: what waits
-    /// and what is under way have bounds of their own.
+    /// Evicts the oldest entries until the cache is within its limit. Entries from `in_flight_from` on are not yet
+    /// durable and are never evicted; the queue and the in-flight groups have their own limits.
     pub fn evict(&mut self, under_way_from: u64) {
         while self.bytes > self.bytes_max
             && self.entries.first_key_value().is_some_and(|(&first, _)| first < under_way_from)
@@ -74,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_to_its_bound_but_never_drops_what_is_under_way() {
+    fn eviction_keeps_in_flight_entries() {
         let mut cache = EntryCache::new(3 * (ENTRY_OVERHEAD_BYTES + 10));
         for index in 0..6 {
             cache.insert(index, Bytes::from(vec![index as u8; 10]));

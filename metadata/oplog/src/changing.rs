@@ -1,15 +1,16 @@
-//! The roster changes while the log runs: a new epoch, written by the same rules as one at a start. What must be durable
-//! before what:
+//! Online reconfiguration: changes the drive set of a running log by starting a new epoch, under the same rules as at
+//! startup. Each step on the left requires the condition on the right to be durable first:
 //!
 //! ```text
-//! the new epoch, anywhere     needs  every group acknowledged on r drives of its roster, where a drive leaves or r grows
-//! it on an old drive          needs  it on every drive that joins
-//! its first group             needs  it on r drives of the old roster and r of its own, and no older group under way
-//! a group acknowledged in it  needs  its first group on r drives: then no start misses the epoch
+//! write the epoch to any drive   every acknowledged group is on r drives of the new set (if a drive leaves or r grows)
+//! write it to an old drive       it is on every joining drive
+//! write its first group          it is on r drives of both the old and the new set; no older group is in flight
+//! acknowledge a group in it      its first group is on r drives, so that every recovery finds the epoch
 //! ```
-//! Copies are made while writes go on. Only while the record is synced, twice in a row, nothing else is written: a pause as
-//! long as three syncs. If it is not synced in time, the log goes on in the epoch that it has; as no group of the new one was
-//! ever written, a start takes it for an attempt cut short, which it is.
+//!
+//! Groups are copied while appends continue. Appends pause only while the epoch record is written, for about three
+//! syncs. If the record is not synced in time, the log continues in its current epoch. No group of the new epoch exists
+//! in that case, so recovery treats it as an incomplete attempt.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,83 +31,76 @@ use crate::roster::{Choice, Quorum};
 use crate::segments::SegmentUse;
 use crate::start::epoch_append;
 
-/// How many times the patience with one drive those have that must sync an epoch's record, while writes wait.
+/// How long appends may be paused for the drives that must sync the epoch record, as a multiple of `hedge_after`.
 const PAUSE_PATIENCES: u32 = 3;
 
-/// How often what came meanwhile is copied while writes go on.
+/// The number of catch-up rounds before appends are paused.
 const ROUNDS_WHILE_WRITING: u32 = 4;
 
-/// How often everything is looked through before it is given up that all of it can be copied.
+/// The number of copy passes before reconfiguration fails.
 const COPY_PASSES: u32 = 8;
 
-/// How the roster should change.
+/// The requested configuration.
 #[derive(Debug, Clone, Default)]
 pub struct RosterChange {
-    /// Drives that are here and may join, those to be taken first in front. Some may be in the roster already.
+    /// Available drives, in order of preference. They may already be members.
     pub here: Vec<LogDrive>,
-    /// Drives that the log has declared lost or removed: what they held is copied, and they leave.
+    /// Drives that were declared lost or removed. Their groups are copied to other drives before they leave.
     pub leaving: BTreeSet<DriveId>,
-    /// What [`crate::copies_wanted`] says now.
+    /// The current value of [`crate::copies_wanted`].
     pub copies_wanted: u8,
 }
 
-/// Why the roster did not change. The log goes on as before, unless it has stopped.
+/// Why reconfiguration failed. The log continues unchanged unless it has stopped.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ChangeError {
-    /// The log takes nothing more.
     #[error(transparent)]
     Log(#[from] OpLogError),
-    /// Too few drives of the present roster are well, or of the new one. Where drives never come back, an operator says so at
-    /// a start; else wait for them.
-    #[error("{what}: {healthy} drives are well and {copies} are needed")]
+    /// The current or the new drive set has too few healthy drives. Wait for them, or declare them lost at startup.
+    #[error("{what}: {healthy} drives are healthy, {copies} are required")]
     TooFewDrives {
-        /// Of which roster.
+        /// Which drive set is affected.
         what: &'static str,
-        /// How many are well.
         healthy: usize,
-        /// How many are needed.
         copies: usize,
     },
-    /// A drive that should join fails. Leave it out.
+    /// A joining drive failed. Retry without it.
     #[error("{0}")]
     Drive(DriveFailure),
-    /// A drive that should join carries another log, or another history of this one. Leave it out.
-    #[error("drive {drive} carries another log, or another history of this one")]
+    /// Retry without this drive.
+    #[error("drive {drive} contains a different operation log, or a divergent history of this one")]
     Foreign {
-        /// Which.
         drive: DriveId,
     },
-    /// More drives than the log can keep apart, or epochs than it can name. A restart begins to count anew.
-    #[error("the roster has changed too often since the start: {0}")]
+    /// A limit on the number of drives or failed epochs was reached. A restart resets the counts.
+    #[error("too many operation log reconfigurations since startup ({0}); restart the node")]
     TooMany(&'static str),
-    /// Not everything could be copied. The log says which groups; try again when the drives are well.
-    #[error("not all of the log could be copied to the drives of the new roster")]
+    /// The affected groups have been logged. Retry when the drives are healthy.
+    #[error("part of the operation log could not be copied to the new drives")]
     NotCopied,
-    /// Too few drives synced the new epoch's record in time. Try again.
-    #[error("epoch {epoch} was not synced by enough drives in time")]
+    /// The operation can be retried.
+    #[error("timed out writing epoch {epoch} to a quorum of drives")]
     NotSynced {
-        /// The epoch.
         epoch: EpochId,
     },
 }
 
-/// What is to be done.
 struct Plan {
     quorum: Quorum,
-    /// Members that were not in the roster before.
+    /// Drives that are not in the current drive set.
     joining: Vec<LogDrive>,
-    /// Whether everything must be seen on the new roster's drives first.
+    /// Whether every group must be on enough drives of the new set before the epoch is written.
     everything: bool,
 }
 
-/// See [`crate::OpLog::change_roster`].
+/// See [`crate::OpLog::reconfigure`].
 pub(crate) async fn change(
     shared: &Arc<Shared>,
     change: RosterChange,
 ) -> Result<Option<Arc<EpochRecord>>, ChangeError> {
     let _one = shared.changing().lock().await;
     let Some(plan) = plan(shared, &change)? else { return Ok(None) };
-    tracing::info!(roster = ?plan.quorum.roster, copies = plan.quorum.copies, "the log's roster changes");
+    tracing::info!(drives = ?plan.quorum.roster, copies = plan.quorum.copies, "reconfiguring the operation log's drives");
     let mut joining = DriveSet::EMPTY;
     for drive in plan.joining {
         joining.insert(admit(shared, drive).await?);
@@ -118,17 +112,17 @@ pub(crate) async fn change(
     if plan.everything {
         copy_most(shared, || members(shared)).await?;
     }
-    // Segments are not given back meanwhile: that may write the record of the epoch that it knew.
+    // Block segment reclamation, which could rewrite the record of the old epoch.
     let _reclaims = shared.reclaiming().lock().await;
     let pause = Pause::begin(shared);
     shared.until(|pipeline| pipeline.is_still() || pipeline.stopped().is_some()).await;
     if plan.everything {
-        // What was written since the last look.
+        // Copy the groups written since the last round.
         copy_all(shared, || members(shared)).await?;
     }
     check(shared, &plan.quorum, joining)?;
     let attempt = shared.pipeline().attempt(plan.quorum.clone());
-    let epoch = attempt.ok_or(ChangeError::TooMany("epochs that were not begun"))?;
+    let epoch = attempt.ok_or(ChangeError::TooMany("abandoned epochs"))?;
     write(shared, &epoch, joining, joining, false).await?;
     let others = {
         let pipeline = shared.pipeline();
@@ -141,7 +135,7 @@ pub(crate) async fn change(
     Ok(Some(epoch))
 }
 
-/// See [`crate::OpLog::let_go`].
+/// See [`crate::OpLog::release_drives`].
 pub(crate) async fn let_go(shared: &Arc<Shared>, drives: &BTreeSet<DriveId>) {
     let _one = shared.changing().lock().await;
     for (position, running) in shared.drives().into_iter().enumerate() {
@@ -149,7 +143,7 @@ pub(crate) async fn let_go(shared: &Arc<Shared>, drives: &BTreeSet<DriveId>) {
         if counts || !running.is_open() || !drives.contains(&running.id) {
             continue;
         }
-        // Who reads from it just now goes on reading.
+        // Reads in progress keep their own reference to the drive.
         shared.put_away(position);
         if let Some(handle) = running.handle() {
             close_drive(running.id, handle).await;
@@ -157,7 +151,7 @@ pub(crate) async fn let_go(shared: &Arc<Shared>, drives: &BTreeSet<DriveId>) {
     }
 }
 
-/// What the roster should be; none where it is that already.
+/// Computes the new drive set. Returns `None` if it equals the current one.
 fn plan(shared: &Shared, change: &RosterChange) -> Result<Option<Plan>, ChangeError> {
     running(shared)?;
     let (base, healthy) = {
@@ -165,14 +159,14 @@ fn plan(shared: &Shared, change: &RosterChange) -> Result<Option<Plan>, ChangeEr
         (pipeline.epoch.quorum.clone(), pipeline.flight.healthy().to_vec())
     };
     let healthy = healthy.into_iter().map(|drive| shared.drive(drive).id);
-    // One that failed here fails until the next start.
+    // A drive that failed is not used again until the next restart.
     let fails = |drive: DriveId| shared.find(drive).is_some_and(|(_, running)| running.is_poisoned());
     let fresh = |drive: &&LogDrive| !base.contains(drive.id) && !fails(drive.id);
     let living: Vec<DriveId> = healthy.chain(change.here.iter().filter(fresh).map(|drive| drive.id)).collect();
     let none = BTreeSet::new();
     let choice =
         Choice { living: &living, failing: &none, leaving: &change.leaving, copies_wanted: change.copies_wanted };
-    let too_few = ChangeError::TooFewDrives { what: "of the new roster", healthy: 0, copies: 1 };
+    let too_few = ChangeError::TooFewDrives { what: "new drive set", healthy: 0, copies: 1 };
     let quorum = choice.quorum(Some(&base), EpochId(shared.entropy().next_u64())).ok_or(too_few)?;
     if quorum.roster == base.roster && quorum.copies == base.copies {
         return Ok(None);
@@ -182,7 +176,7 @@ fn plan(shared: &Shared, change: &RosterChange) -> Result<Option<Plan>, ChangeEr
     Ok(Some(Plan { everything: !quorum.inherits(&base), quorum, joining }))
 }
 
-/// Refuses where the log takes nothing more.
+/// Fails if the log has stopped or is closing.
 fn running(shared: &Shared) -> Result<(), ChangeError> {
     let pipeline = shared.pipeline();
     match pipeline.stopped() {
@@ -192,13 +186,13 @@ fn running(shared: &Shared) -> Result<(), ChangeError> {
     }
 }
 
-/// Refuses where an epoch could not be begun.
+/// Fails unless both the current and the new drive set have a write quorum.
 fn check(shared: &Shared, quorum: &Quorum, joining: DriveSet) -> Result<(), ChangeError> {
     running(shared)?;
     let pipeline = shared.pipeline();
     let base = &pipeline.epoch.quorum;
     for (what, quorum, joining) in
-        [("of the present roster", base, DriveSet::EMPTY), ("of the new roster", quorum, joining)]
+        [("current drive set", base, DriveSet::EMPTY), ("new drive set", quorum, joining)]
     {
         if !pipeline.can_hold(quorum, joining) {
             let healthy = pipeline.members_of(quorum, joining).len();
@@ -208,7 +202,7 @@ fn check(shared: &Shared, quorum: &Quorum, joining: DriveSet) -> Result<(), Chan
     Ok(())
 }
 
-/// Opens the log of a drive that is to join, made where there is none. Nothing is written to it yet.
+/// Opens or creates the journal of a joining drive, without writing records to it.
 async fn admit(shared: &Arc<Shared>, drive: LogDrive) -> Result<usize, ChangeError> {
     let id = drive.id;
     if let Some((position, running)) = shared.find(id)
@@ -229,7 +223,7 @@ async fn admit(shared: &Arc<Shared>, drive: LogDrive) -> Result<usize, ChangeErr
         Shell::Task => look(),
         Shell::Thread => match tokio::task::spawn_blocking(look).await {
             Ok(looked) => looked,
-            // The runtime is shutting down, or the look has failed and said so.
+            // The runtime is shutting down, or the task panicked.
             Err(_) => return Err(OpLogError::Closed.into()),
         },
     };
@@ -243,8 +237,8 @@ async fn admit(shared: &Arc<Shared>, drive: LogDrive) -> Result<usize, ChangeErr
         return Err(ChangeError::Foreign { drive: id });
     }
     let (dir, (_, journal, places)) = (log.dir(), log.into_parts());
-    let journal = journal.expect("it was made where there was none");
-    // What it held before is void or lies elsewhere too: nothing of it is counted on, and its segments may go.
+    let journal = journal.expect("the journal was just created");
+    // The drive's old groups are void or have enough copies elsewhere, so its segments may be reclaimed.
     let highest = places.highest(|name| epoch.counts(name));
     let newest = highest.keys().copied().max().unwrap_or(0);
     let reader = Some(journal.reader().clone());
@@ -256,8 +250,8 @@ async fn admit(shared: &Arc<Shared>, drive: LogDrive) -> Result<usize, ChangeErr
     Ok(position)
 }
 
-/// Copies, while writes go on, what had been acknowledged when this began, and what came meanwhile a few times over: each round
-/// is shorter than the one before, and what the last one leaves is copied while nothing else is written.
+/// Copies acknowledged groups while appends continue. Each round covers the groups written during the previous one and
+/// so is shorter. The remainder is copied during the pause.
 async fn copy_most(shared: &Arc<Shared>, members: impl Fn() -> Members) -> Result<(), ChangeError> {
     for _ in 0..ROUNDS_WHILE_WRITING {
         let last = shared.pipeline().flight.acknowledged();
@@ -266,7 +260,7 @@ async fn copy_most(shared: &Arc<Shared>, members: impl Fn() -> Members) -> Resul
     Ok(())
 }
 
-/// Copies until every acknowledged group lies on enough of the members.
+/// Copies until every acknowledged group is on enough of `members`.
 async fn copy_all(shared: &Arc<Shared>, members: impl Fn() -> Members) -> Result<(), ChangeError> {
     for _ in 0..COPY_PASSES {
         let last = shared.pipeline().flight.acknowledged();
@@ -279,7 +273,7 @@ async fn copy_all(shared: &Arc<Shared>, members: impl Fn() -> Members) -> Result
     Err(ChangeError::NotCopied)
 }
 
-/// One copy more of each group that needs it, up to one.
+/// Adds one copy of each under-replicated group up to `last`.
 async fn copy_up_to(
     shared: &Arc<Shared>,
     last: GroupNumber,
@@ -299,7 +293,8 @@ async fn copy_up_to(
     Ok(())
 }
 
-/// Has drives sync the epoch's record, and waits until those that join have it and, where the others are asked, its quorums.
+/// Writes the epoch record to the drives in `to`. Waits until all `joining` drives have synced it and, if `quorums` is
+/// set, until each of the epoch's quorums has.
 async fn write(
     shared: &Arc<Shared>,
     epoch: &Arc<EpochRecord>,
@@ -313,7 +308,7 @@ async fn write(
     }
     for position in to.iter() {
         let running = shared.drive(position);
-        let handle = running.handle().expect("only running drives are asked");
+        let handle = running.handle().expect("the drive is open for writing");
         let (called, id) = (shared.clone(), epoch.id);
         let answered = move |result| {
             let mut effects = Effects::default();
@@ -325,13 +320,13 @@ async fn write(
             answered(Err(Arc::new(error)));
         }
     }
-    // Those that are slow may be used later; those that are needed are waited for longer.
+    // Wait briefly for all drives, then longer for the required ones. A slow drive can rejoin later.
     let patience = shared.patience().late;
     let all =
         shared.until(|pipeline| matches!(pipeline.progress(joining, quorums), Progress::Written | Progress::Failed));
     if tokio::time::timeout(patience, all).await.is_err() {
         let enough = shared.until(|pipeline| pipeline.progress(joining, quorums) != Progress::UnderWay);
-        // Where it is too late the progress says so.
+        // A timeout is detected by the check below.
         tokio::time::timeout(patience * PAUSE_PATIENCES, enough).await.unwrap_or_default();
     }
     if let Progress::Written | Progress::Enough = shared.pipeline().progress(joining, quorums) {
@@ -348,7 +343,7 @@ async fn write(
     Err(ChangeError::NotSynced { epoch: epoch.id })
 }
 
-/// No group is formed while it lives. Dropped, whatever the reason, the log goes on in the epoch that it has.
+/// Prevents new groups from being formed. If it is dropped without `switch`, the log resumes in its current epoch.
 struct Pause<'a>(&'a Arc<Shared>);
 
 impl<'a> Pause<'a> {
@@ -357,7 +352,7 @@ impl<'a> Pause<'a> {
         Self(shared)
     }
 
-    /// Ends it with the epoch that was written; the number of its first group.
+    /// Switches to the new epoch and returns the number of its first group.
     fn switch(self) -> GroupNumber {
         let mut effects = Effects::default();
         let first = self.0.pipeline().switch(self.0.clock().elapsed(), &mut effects);

@@ -1,5 +1,5 @@
-//! What the sequence of records amounts to: which entries stand and in which group each lies, and the newest of each
-//! control record. The same function follows the records while they are written and when they are found again.
+//! The logical state of the log: the live entries, the group that stores each of them, and the latest control record of
+//! each kind. The same code applies records during normal operation and during recovery.
 
 use std::collections::BTreeMap;
 
@@ -8,20 +8,19 @@ use bytes::Bytes;
 use crate::group::GroupNumber;
 use crate::record::{LogRecord, RecordHead};
 
-/// Entries that one append brought, as far as they stand.
+/// The entries of one append that have not been truncated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Run {
-    /// The index of the first entry that the append brought.
+    /// The index of the append's first entry.
     pub first_index: u64,
-    /// How many of its entries stand, from the first on.
+    /// The number of entries that remain, counted from `first_index`.
     pub count: u64,
-    /// The group that the append lies in.
     pub group: GroupNumber,
-    /// Which of the group's records it is.
+    /// The position of the append among the group's records.
     pub ordinal: usize,
 }
 
-/// What stands. Grows with the number of appends that stand, some 60 bytes for each: whoever keeps history purges it.
+/// Uses about 60 bytes per live append. The caller bounds this by purging the log.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Contents {
     runs: BTreeMap<u64, Run>,
@@ -32,18 +31,16 @@ pub struct Contents {
     mark: Option<Bytes>,
 }
 
-/// A record that cannot follow those before it. Nothing of it was taken over.
+/// An append does not continue the log. It was not applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("entry {found} cannot follow: {expected} is the next")]
+#[error("cannot append entry {found}: the next index is {expected}")]
 pub struct NotConsecutive {
-    /// The first index of the append.
     pub found: u64,
-    /// The index that it should begin with.
     pub expected: u64,
 }
 
 impl Contents {
-    /// Takes the next record over. `group` and `ordinal` say where it lies.
+    /// Applies the record at position `ordinal` of `group`.
     pub fn apply(&mut self, record: &RecordHead, group: GroupNumber, ordinal: usize) -> Result<(), NotConsecutive> {
         match record {
             RecordHead::Append { first_index, lengths, .. } => {
@@ -68,7 +65,7 @@ impl Contents {
         if run.count > 0 {
             self.runs.insert(run.first_index, run);
         }
-        // Entries that were purged before they were found again do not stand.
+        // During recovery, an append may be replayed after the purge that removed it.
         self.drop_purged();
         Ok(())
     }
@@ -83,7 +80,7 @@ impl Contents {
             let run = last.get_mut();
             run.count = run.count.min(from_index - run.first_index);
         }
-        // What is left of the last append may all have been purged before.
+        // The remainder of the last append may already have been purged.
         self.drop_purged();
     }
 
@@ -109,31 +106,30 @@ impl Contents {
         }
     }
 
-    /// Ends the following of records that were found again: from here on the next append is known, also where all
-    /// entries were purged.
+    /// Ends replay. Afterwards the next index is known even if all entries were purged.
     pub fn settle(&mut self) {
         if let (None, Some((up_to_index, _))) = (self.next_index, &self.purged) {
             self.next_index = Some(up_to_index + 1);
         }
     }
 
-    /// The first entry that stands; none where there is none.
+    /// The index of the first live entry.
     pub fn first_index(&self) -> Option<u64> {
         let first = self.runs.first_key_value().map(|(&first, _)| first)?;
         Some(self.purged.as_ref().map_or(first, |(up_to, _)| first.max(up_to + 1)))
     }
 
-    /// The index that the next append must begin with; `None` where any will do, because there never was one.
+    /// The index at which the next append must start, or `None` if the log has never had entries.
     pub fn next_index(&self) -> Option<u64> {
         self.next_index
     }
 
-    /// The last entry that stands; none where there is none.
+    /// The index of the last live entry.
     pub fn last_index(&self) -> Option<u64> {
         self.runs.last_key_value().map(|(_, run)| run.first_index + run.count - 1)
     }
 
-    /// Where an entry lies; `None` where it does not stand.
+    /// Locates a live entry.
     pub fn find(&self, index: u64) -> Option<Run> {
         if self.purged.as_ref().is_some_and(|(up_to, _)| index <= *up_to) {
             return None;
@@ -142,33 +138,30 @@ impl Contents {
         (index - run.first_index < run.count).then_some(*run)
     }
 
-    /// The first group that holds an entry that stands; `None` where no group does.
+    /// The first group that contains a live entry.
     pub fn first_group(&self) -> Option<GroupNumber> {
         self.runs.first_key_value().map(|(_, run)| run.group)
     }
 
-    /// The newest vote.
     pub fn vote(&self) -> Option<&Bytes> {
         self.vote.as_ref()
     }
 
-    /// What was last known to be committed.
     pub fn committed(&self) -> Option<&Bytes> {
         self.committed.as_ref()
     }
 
-    /// The newest mark.
     pub fn mark(&self) -> Option<&Bytes> {
         self.mark.as_ref()
     }
 
-    /// The last index that was purged, and what was said about it.
+    /// The index and payload of the latest purge.
     pub fn purged(&self) -> Option<(u64, &Bytes)> {
         self.purged.as_ref().map(|(up_to, payload)| (*up_to, payload))
     }
 
-    /// All control records again. A purge takes groups away that hold the newest vote, so it says everything once more
-    /// in the group that allows it.
+    /// Returns the latest control records. A purge may remove the groups that store them, so they are written again in
+    /// the same group as the purge.
     pub fn restate(&self) -> Vec<LogRecord> {
         let vote = self.vote.clone().map(|payload| LogRecord::Vote { payload });
         let committed = self.committed.clone().map(|payload| LogRecord::Committed { payload });

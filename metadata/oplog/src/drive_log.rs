@@ -1,4 +1,5 @@
-//! The log on one drive while the log starts: its journal, what is in it, and where.
+//! One drive's part of the log during recovery: opens and scans its journal, and reads and writes records
+//! synchronously.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -18,10 +19,9 @@ use crate::finding::{DriveFinding, GroupFound};
 use crate::group::{GroupDecodeError, GroupDigest, GroupHead, GroupName, GroupNumber, StoredName};
 use crate::options::{LOG_DIR, LogDrive, OWNER, Options};
 
-/// The length of a segment while the log is small.
+/// The segment size while the log is small.
 const FIRST_SEGMENT_BYTES: u64 = 16 << 20;
 
-/// The log on one drive.
 #[derive(Debug)]
 pub(crate) struct DriveLog {
     pub drive: LogDrive,
@@ -30,7 +30,7 @@ pub(crate) struct DriveLog {
     options: JournalOptions,
 }
 
-/// Where a drive's records lie, and which segments are still needed.
+/// The location of each record in a drive's journal.
 #[derive(Debug, Default)]
 pub(crate) struct Places {
     groups: HashMap<GroupName, Place>,
@@ -46,7 +46,7 @@ impl Places {
         self.epochs.get(&epoch).copied()
     }
 
-    /// For each segment the highest of its groups that counts.
+    /// Maps each segment to the highest group number in it that satisfies `counts`.
     pub fn highest(&self, counts: impl Fn(GroupName) -> bool) -> BTreeMap<u32, GroupNumber> {
         let mut highest: BTreeMap<u32, GroupNumber> = BTreeMap::new();
         for (&name, place) in self.groups.iter().filter(|(name, _)| counts(**name)) {
@@ -57,16 +57,16 @@ impl Places {
     }
 }
 
-/// A drive that could not be looked at.
+/// Why a drive could not be scanned.
 #[derive(Debug)]
 pub(crate) enum LookError {
-    /// It fails: as good as missing.
+    /// The drive failed and is treated as missing.
     Failed(Arc<JournalError>),
-    /// Going on would be wrong.
+    /// Recovery must not continue.
     Fatal(OpLogError),
 }
 
-/// Collects what the journal says about itself.
+/// Collects records and damage reports while the journal is opened.
 #[derive(Default)]
 struct Finder {
     records: Vec<RecordInfo>,
@@ -82,7 +82,7 @@ impl Owner for Finder {
                     body.read(0..body.body_bytes()).is_ok_and(|bytes| head.verify(&bytes))
                 }
                 Ok(_) | Err(GroupDecodeError::Malformed(_)) => false,
-                // Not ours to judge: the start is refused when the head is met again.
+                // Keep the record. `add_record` then aborts recovery because of its version.
                 Err(GroupDecodeError::Newer { .. }) => true,
             },
             None => true,
@@ -99,7 +99,7 @@ impl Owner for Finder {
 }
 
 impl DriveLog {
-    /// Opens what is there. Where no log is, nothing is made yet.
+    /// Opens and scans the drive's journal, if there is one. Creates nothing.
     pub fn look(
         drive: LogDrive,
         options: &Options,
@@ -109,7 +109,7 @@ impl DriveLog {
         journal_options.segment_bytes = options.segment_bytes;
         journal_options.segment_bytes_first = options.segment_bytes.min(FIRST_SEGMENT_BYTES);
         journal_options.reserve_bytes = options.reserve_bytes;
-        // What is read soon the log remembers itself, once and not r times.
+        // The log has its own entry cache, so the page cache would only hold r more copies.
         journal_options.cached_bytes_max = 0;
         let mut finding = DriveFinding::empty(drive.id);
         let mut log = Self { drive, places: Places::default(), journal: None, options: journal_options };
@@ -130,7 +130,6 @@ impl DriveLog {
         Ok((log, finding))
     }
 
-    /// Where its journal lies.
     pub fn dir(&self) -> PathBuf {
         self.drive.dir.join(LOG_DIR)
     }
@@ -143,19 +142,19 @@ impl DriveLog {
             }
             error => LookError::Failed(Arc::new(error)),
         })?;
-        tracing::debug!(drive = %self.drive.id, ?recovery, "opened the log's journal");
+        tracing::debug!(drive = %self.drive.id, ?recovery, "opened operation log journal");
         self.journal = Some(journal);
         Ok(())
     }
 
     fn take_in(&mut self, record: &RecordInfo, finding: &mut DriveFinding) -> Result<(), LookError> {
         let fatal = |error| Err(LookError::Fatal(error));
-        let reader = self.journal.as_ref().expect("it was opened").reader();
+        let reader = self.journal.as_ref().expect("the journal is open").reader();
         let drive = self.drive.id;
         let head = match reader.read_head(record.place, &record.name) {
             Ok(head) => head.head,
             Err(error) => {
-                tracing::warn!(%drive, %error, "a record of the log cannot be read");
+                tracing::warn!(%drive, %error, "cannot read an operation log record");
                 note_lost(StoredName::decode(&record.name), finding);
                 return Ok(());
             }
@@ -177,29 +176,29 @@ impl DriveLog {
                 Err(source @ GroupDecodeError::Newer { .. }) => return fatal(OpLogError::NewerGroup { drive, source }),
                 Ok(_) | Err(GroupDecodeError::Malformed(_)) => finding.damaged.push(name),
             },
-            // Something of this log's that this release has no word for.
+            // A record type that this release does not know.
             None => finding.incomplete = true,
         }
         Ok(())
     }
 
-    /// The journal, made where there is none.
+    /// Returns the journal, creating it if necessary.
     fn journal(&mut self) -> Result<&mut Journal, Arc<JournalError>> {
         if self.journal.is_none() {
             self.open(&mut Finder::default()).map_err(|error| match error {
                 LookError::Failed(source) => source,
-                LookError::Fatal(error) => unreachable!("an empty directory is of no release: {error}"),
+                LookError::Fatal(error) => unreachable!("an empty directory has no format version: {error}"),
             })?;
         }
         Ok(self.journal.as_mut().expect("it was just opened"))
     }
 
-    /// Makes the journal where there is none yet.
+    /// Creates the journal if it does not exist.
     pub fn begin(&mut self) -> Result<(), Arc<JournalError>> {
         self.journal().map(|_| ())
     }
 
-    /// Writes and syncs records under their names.
+    /// Writes and syncs records.
     pub fn append(&mut self, records: Vec<(StoredName, Append)>) -> Result<(), Arc<JournalError>> {
         let (names, appends): (Vec<_>, Vec<_>) = records.into_iter().unzip();
         let places = self.journal()?.append_group(appends).map_err(Arc::new)?;
@@ -212,22 +211,21 @@ impl DriveLog {
         Ok(())
     }
 
-    /// A whole group, verified; or what is wrong with it.
+    /// Reads and verifies a whole group.
     pub fn read_group(&self, name: GroupName) -> Result<StoredGroup, String> {
-        let place = self.places.group(name).ok_or_else(|| "is not there".to_owned())?;
-        let journal = self.journal.as_ref().ok_or_else(|| "has no log".to_owned())?;
+        let place = self.places.group(name).ok_or_else(|| "group not found".to_owned())?;
+        let journal = self.journal.as_ref().ok_or_else(|| "the drive has no operation log".to_owned())?;
         read_group(journal.reader(), place, name)
     }
 
-    /// A group's head.
     pub fn read_head(&self, name: GroupName) -> Result<GroupHead, String> {
-        let place = self.places.group(name).ok_or_else(|| "is not there".to_owned())?;
-        let journal = self.journal.as_ref().ok_or_else(|| "has no log".to_owned())?;
+        let place = self.places.group(name).ok_or_else(|| "group not found".to_owned())?;
+        let journal = self.journal.as_ref().ok_or_else(|| "the drive has no operation log".to_owned())?;
         let record = journal.reader().read_head(place, &StoredName::Group(name).encode()).map_err(|e| e.to_string())?;
         GroupHead::decode(&record.head).map_err(|e| e.to_string())
     }
 
-    /// The parts that a running log needs: a drive without a journal has none.
+    /// The journal is `None` if the drive has none.
     pub fn into_parts(self) -> (DriveId, Option<Journal>, Places) {
         (self.drive.id, self.journal, self.places)
     }
@@ -245,7 +243,7 @@ fn found(group: &GroupHead, head: &[u8]) -> GroupFound {
 fn note_damages(damages: &[Damage], finding: &mut DriveFinding) {
     for damage in damages {
         match damage.kind {
-            // Behind the last sync that was answered: nobody was told that it is there.
+            // The record follows the last completed sync, so it was never acknowledged.
             DamageKind::Torn => {}
             DamageKind::Damaged | DamageKind::Unreadable => {
                 note_lost(damage.name.as_ref().and_then(StoredName::decode), finding);
@@ -261,49 +259,47 @@ fn note_lost(name: Option<StoredName>, finding: &mut DriveFinding) {
     }
 }
 
-/// A group as it lies on a drive.
+/// A group that was read from a drive and verified.
 #[derive(Debug, Clone)]
 pub(crate) struct StoredGroup {
-    /// What it says of itself.
     pub head: GroupHead,
-    /// The head's persisted form.
+    /// The encoded head.
     pub head_bytes: Bytes,
-    /// The entries.
     pub body: Bytes,
 }
 
 impl StoredGroup {
-    /// To be written unchanged to another drive.
+    /// Returns the group in the form for writing an identical copy.
     pub fn to_append(&self) -> Append {
         let name = StoredName::Group(self.head.name()).encode();
         Append::new(name, self.head_bytes.clone(), vec![self.body.clone()])
     }
 
-    /// The part of the body that belongs to one of the records.
+    /// The part of the body that belongs to the record at `ordinal`.
     pub fn body_of(&self, ordinal: usize) -> Bytes {
         let bytes = |records: &[crate::record::RecordHead]| {
             let bytes: u64 = records.iter().map(crate::record::RecordHead::body_bytes).sum();
-            usize::try_from(bytes).expect("bounded when it was decoded")
+            usize::try_from(bytes).expect("the length was checked when decoding")
         };
         let start = bytes(&self.head.records[..ordinal]);
         self.body.slice(start..start + bytes(&self.head.records[ordinal..=ordinal]))
     }
 }
 
-/// Reads a whole group and verifies it. Blocks.
+/// Reads and verifies a whole group. Blocks.
 pub(crate) fn read_group(reader: &Reader, place: Place, name: GroupName) -> Result<StoredGroup, String> {
     let record = reader.read_record(place, &StoredName::Group(name).encode()).map_err(|e| e.to_string())?;
     check_group(record, name)
 }
 
-/// Verifies what was read of a group.
+/// Verifies a journal record as the group `name`.
 pub(crate) fn check_group(record: cairn_journal::Record, name: GroupName) -> Result<StoredGroup, String> {
     let head = GroupHead::decode(&record.head.head).map_err(|e| e.to_string())?;
     if head.name() != name {
-        return Err(format!("holds {}", head.name()));
+        return Err(format!("found group {} instead", head.name()));
     }
     if !head.verify(&record.body) {
-        return Err("its entries are not those that were written".to_owned());
+        return Err("entry checksum mismatch".to_owned());
     }
     Ok(StoredGroup { head, head_bytes: record.head.head, body: record.body })
 }

@@ -1,8 +1,8 @@
-//! The epoch: one start of the log on one roster of drives. Its record is what every later start judges all other finds
-//! by, so it names everything that the judgement needs: whose log it is, which epochs came before and how much of each
-//! counts, how many copies a group has, and on which drives.
+//! The epoch record. An epoch begins each time the log is opened or reconfigured.
 //!
-//! Persisted as a version byte and one CBOR array (`docs/formats/oplog.md`).
+//! Recovery validates everything it finds against this record. It names the log's owner, the earlier epochs and their
+//! valid groups, the replication factor and the drive set. It is stored as a version byte and one CBOR array
+//! (`docs/formats/oplog.md`).
 
 use core::fmt;
 
@@ -12,21 +12,20 @@ use minicbor::{Decode, Encode};
 use crate::group::{GroupName, GroupNumber};
 use crate::roster::Quorum;
 
-/// The version of an epoch's record that this release writes, and the newest that it reads.
+/// The format version that this release writes, and the newest that it can read.
 pub const EPOCH_VERSION: u8 = 1;
 
-/// The most ancestors that an epoch names. Above that the oldest are forgotten: a drive that returns after so many starts
-/// is then refused by name instead of being recognised as stale. 16,384 starts are 45 years of daily restarts, and half of
-/// what a record's head may hold.
+/// The most ancestors in a record; older ones are dropped. A drive that returns after more epochs than this is reported
+/// as unknown rather than stale. The limit allows 45 years of daily restarts and uses half of a record head.
 pub const ANCESTORS_MAX: usize = 16_384;
 
-/// The most drives that a roster names: twice the copies is all that is ever chosen, and copies fit a byte.
+/// The most drives in a drive set. At most twice the number of copies is ever selected.
 pub const ROSTER_MAX: usize = 256;
 
-/// The most older quorums that one epoch is synced on: its base's, and those of attempts cut short.
+/// The most earlier quorums that must sync one epoch: its base's, and those of incomplete attempts.
 pub const WITNESSES_MAX: usize = 64;
 
-/// The voter whose log it is: the log index at which it joined. A voter that comes back under a new id starts a new log.
+/// Identifies a voter by the log index at which it joined. A voter that rejoins with a new id starts a new log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct VoterId(#[n(0)] pub u64);
@@ -43,99 +42,91 @@ impl fmt::Debug for VoterId {
     }
 }
 
-/// Whose log it is. A drive that carries another's is left alone: its chunks are served, its log is not touched.
+/// The owner of a log. A log with a different owner is never modified, although the drive's chunks are served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct LogIdentity {
-    /// The cluster whose log it is a copy of.
     #[n(0)]
     pub cluster: ClusterId,
-    /// The process that keeps it.
     #[n(1)]
     pub node: NodeId,
-    /// The seat that it votes from.
     #[n(2)]
     pub voter: VoterId,
 }
 
-/// An earlier epoch, and which of its groups count. All others of its groups are void wherever they turn up.
+/// An earlier epoch and the range of its groups that are valid. Its other groups are void.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Ancestor {
-    /// Its name.
     #[n(0)]
     pub epoch: EpochId,
-    /// The first of its groups that counts.
+    /// The first valid group.
     #[n(1)]
     pub first: GroupNumber,
-    /// The last of its groups that counts; below [`Self::first`] where none does.
+    /// The last valid group, or less than [`Self::first`] if there is none.
     #[n(2)]
     pub last: GroupNumber,
-    /// Whether an operator's word stood in for drives when it was made, see [`EpochRecord::forced`].
+    /// See [`EpochRecord::forced`].
     #[n(3)]
     pub forced: bool,
 }
 
 impl Ancestor {
-    /// An epoch none of whose groups count: an attempt cut short, or one whose groups were all abandoned.
+    /// An ancestor without valid groups: an incomplete attempt, or an epoch whose groups were all discarded.
     pub const fn void(epoch: EpochId, forced: bool) -> Self {
         Self { epoch, first: GroupNumber(1), last: GroupNumber(0), forced }
     }
 }
 
-/// One start of the log.
+/// The durable description of an epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct EpochRecord {
-    /// 64 random bits.
+    /// Chosen at random.
     #[n(0)]
     pub id: EpochId,
-    /// Whose log it is.
     #[n(1)]
     pub identity: LogIdentity,
-    /// The epochs before this one, oldest first; the base that it goes on from is among them.
+    /// The earlier epochs, oldest first, including the base that this epoch continues.
     #[n(2)]
     pub ancestors: Vec<Ancestor>,
-    /// The last group taken over from them; this epoch's own numbers begin behind it. Everything from the floor to here
-    /// lay on [`Quorum::copies`] drives of the roster before this record was written anywhere.
+    /// The last group inherited from the ancestors. This epoch's groups follow it. All groups from `floor` to here were
+    /// on [`Quorum::copies`] drives of the drive set before this record was written to any drive.
     #[n(3)]
     pub kept: GroupNumber,
-    /// The first group that is still needed: those below it have been purged.
+    /// The first group that has not been purged.
     #[n(4)]
     pub floor: GroupNumber,
-    /// How many drives sync a group before it is acknowledged, and which drives take part.
+    /// The drive set, and how many of its drives must sync each group.
     #[n(5)]
     pub quorum: Quorum,
-    /// The older quorums that had to sync this record before any group was written under it.
+    /// The quorums of earlier epochs that must also sync this record before any group is written in this epoch.
     #[n(6)]
     pub witnesses: Vec<Quorum>,
-    /// Whether an operator's word stood in for drives that were not there. Such an epoch may have a rival.
+    /// Whether an operator overrode a quorum because drives were missing. A forced epoch may conflict with another.
     #[n(7)]
     pub forced: bool,
 }
 
-/// Bytes that are no epoch's record.
+/// Why an epoch record could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EpochDecodeError {
-    /// A newer release wrote it: run that release, or a newer one.
-    #[error("the operation log's epoch has format version {found}, this release reads up to {EPOCH_VERSION}")]
+    /// The record was written by a newer release.
+    #[error("the operation log's epoch record has format version {found}, but this release supports up to {EPOCH_VERSION}")]
     Newer {
-        /// The version found.
         found: u8,
     },
-    /// Not the record that was written: take another copy.
-    #[error("not an epoch's record: {0}")]
+    /// The record is corrupt. Another drive may have an intact copy.
+    #[error("malformed epoch record: {0}")]
     Malformed(String),
 }
 
 impl EpochRecord {
-    /// The persisted form.
     pub fn encode(&self) -> Vec<u8> {
-        self.check().expect("only epochs that hold together are made");
+        self.check().expect("the epoch record is valid");
         let mut bytes = vec![EPOCH_VERSION];
         minicbor::encode(self, &mut bytes).expect("writing to memory cannot fail");
         bytes
     }
 
-    /// The inverse of [`Self::encode`]. Refuses what a newer release wrote, what is cut short or followed by more, and
-    /// what does not hold together.
+    /// Rejects a newer version, truncated input, trailing bytes and inconsistent fields.
     pub fn decode(bytes: &[u8]) -> Result<Self, EpochDecodeError> {
         let malformed = |what: &dyn fmt::Display| EpochDecodeError::Malformed(what.to_string());
         let (&version, body) = bytes.split_first().ok_or_else(|| malformed(&"empty"))?;
@@ -148,7 +139,7 @@ impl EpochRecord {
         let mut decoder = minicbor::Decoder::new(body);
         let record: Self = decoder.decode().map_err(|e| malformed(&e))?;
         if decoder.position() != body.len() {
-            return Err(malformed(&"bytes behind its end"));
+            return Err(malformed(&"trailing bytes"));
         }
         record.check().map_err(|what| malformed(&what))?;
         Ok(record)
@@ -160,29 +151,28 @@ impl EpochRecord {
             return Err("too many ancestors");
         }
         if self.witnesses.len() > WITNESSES_MAX {
-            return Err("too many witnesses");
+            return Err("too many prior quorums");
         }
         for witness in &self.witnesses {
             witness.check()?;
         }
         if self.ancestors.iter().any(|ancestor| ancestor.epoch == self.id) {
-            return Err("its own ancestor");
+            return Err("the epoch is its own ancestor");
         }
         if self.ancestors.iter().any(|ancestor| ancestor.last > self.kept) {
-            return Err("an ancestor's group above the last one kept");
+            return Err("an ancestor has groups after the last kept group");
         }
         if self.kept.0 == u64::MAX || self.floor.0 == 0 || self.floor > self.kept.next() {
-            return Err("a floor outside the groups kept");
+            return Err("the floor is outside the kept groups");
         }
         Ok(())
     }
 
-    /// Whether another epoch came before this one.
     pub fn descends_from(&self, epoch: EpochId) -> bool {
         self.ancestors.iter().any(|ancestor| ancestor.epoch == epoch)
     }
 
-    /// Whether a group belongs to this epoch's history. All others of its ancestors' groups are void.
+    /// Whether a group is a valid part of this epoch's history.
     pub fn counts(&self, name: GroupName) -> bool {
         if name.epoch == self.id {
             return name.number > self.kept;
@@ -190,13 +180,13 @@ impl EpochRecord {
         self.ancestors.iter().any(|a| a.epoch == name.epoch && (a.first..=a.last).contains(&name.number))
     }
 
-    /// How many of the roster's drives may be missing at a start: one less than a group has copies, so that each
-    /// acknowledged group is found on one of the others.
+    /// How many drives may be missing at startup. With one fewer than the number of copies, every acknowledged group is
+    /// still on a remaining drive.
     pub fn missing_max(&self) -> usize {
         self.quorum.copies_len() - 1
     }
 
-    /// The roster's drives that are not among those given.
+    /// The members of the drive set that are not `present`.
     pub fn missing(&self, present: impl Fn(DriveId) -> bool) -> Vec<DriveId> {
         self.quorum.roster.iter().copied().filter(|&drive| !present(drive)).collect()
     }

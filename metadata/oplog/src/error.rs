@@ -1,4 +1,4 @@
-//! Why the log did not do what was asked, and what the caller does then.
+//! The errors of the operation log.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,17 +13,15 @@ use crate::group::{GroupDecodeError, GroupName};
 use crate::record::TooLarge;
 use crate::refusal::Refusal;
 
-/// A drive whose part of the log could not be opened or written, and why.
+/// A drive on which the log could not be opened or written.
 #[derive(Debug, Clone)]
 pub struct DriveFailure {
-    /// The drive.
     pub drive: DriveId,
-    /// What its journal said.
     pub source: Arc<JournalError>,
 }
 
 impl DriveFailure {
-    /// Whether the drive is sound and only lacks space.
+    /// Whether the drive is intact but out of space.
     pub fn is_full(&self) -> bool {
         match &*self.source {
             JournalError::Full { .. } => true,
@@ -47,104 +45,87 @@ impl fmt::Display for Failures<'_> {
     }
 }
 
-/// Everything that can go wrong with the log. Cheap to clone: one failure answers many appends.
+/// Cheap to clone, because one failure is reported to many appends.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum OpLogError {
-    /// The log does not start, and nothing was changed. Do what the reason asks for.
+    /// Recovery refused to open the log. No drive was modified.
     #[error("{refusal}{}", Failures(failed))]
     Refused {
-        /// Why.
         refusal: Refusal,
-        /// Drives that were handed in and could not be read: they count as missing.
+        /// Drives that could not be read and were treated as missing.
         failed: Vec<DriveFailure>,
     },
-    /// Drives have no space, in the filesystem or in their reserve. They are not missing, and nothing is lost.
+    /// Drives are out of space, in the file system or in their reserve. No data is lost.
     #[error(
         "the operation log cannot start because disks are full; free some MiB on them and start again{}",
         Failures(failed)
     )]
     Full {
-        /// The drives that could not be written, and why.
         failed: Vec<DriveFailure>,
     },
-    /// A drive's log is of a later release, or the directory is not a log's. Nothing was changed. Start that release, or
-    /// move the directory away.
-    #[error("the operation log on drive {drive}: {source}")]
+    /// The directory was written by a newer release or is not an operation log. It was not modified. Run the newer
+    /// release, or move the directory away.
+    #[error("cannot open the operation log on drive {drive}: {source}")]
     Unusable {
-        /// The drive.
         drive: DriveId,
-        /// What its journal said.
         source: Arc<JournalError>,
     },
-    /// A later release wrote an epoch's record. Start that release.
+    /// An epoch record was written by a newer release.
     #[error("drive {drive}: {source}")]
     NewerEpoch {
-        /// The drive.
         drive: DriveId,
-        /// Both versions.
         source: EpochDecodeError,
     },
-    /// A later release wrote a group. Start that release.
+    /// A group was written by a newer release.
     #[error("drive {drive}: {source}")]
     NewerGroup {
-        /// The drive.
         drive: DriveId,
-        /// Both versions.
         source: GroupDecodeError,
     },
-    /// While starting, so many drives failed that the new epoch could not be written. Report it; start again when the
-    /// drives are well.
+    /// Too many drives failed during startup. Retry when they are healthy.
     #[error("epoch {epoch} of the operation log could not be written to enough drives{}", Failures(failed))]
     NotStarted {
-        /// The epoch that was not begun.
         epoch: EpochId,
-        /// What the drives said.
         failed: Vec<DriveFailure>,
     },
-    /// So many drives failed that nothing more can be acknowledged. What was under way may have happened. Report it; open
-    /// the log again when the drives are well.
-    #[error("the operation log has stopped: {too_few}{}", Failures(failed))]
+    /// The write quorum was lost. Appends in flight have an unknown outcome. Reopen the log when the drives are
+    /// healthy.
+    #[error("cannot write metadata, the operation log has stopped: {too_few}{}", Failures(failed))]
     Stopped {
-        /// How many are left.
         too_few: TooFewDrives,
-        /// What the drives said.
         failed: Vec<DriveFailure>,
     },
-    /// The log was opened on fewer drives than an acknowledgement needs: it can be read.
-    #[error("the operation log is read-only: too few of its drives are here")]
+    /// The log was opened without a write quorum.
+    #[error("the operation log is read-only: too few of its drives are available for a write quorum")]
     ReadOnly,
-    /// More is queued than the bound allows. Nothing was queued. Wait for [`crate::OpLog::room`].
+    /// Nothing was queued. Retry after [`crate::OpLog::wait_for_capacity`].
     #[error("the operation log's queue is full")]
     Busy,
-    /// The log was closed. What was under way has been written.
+    /// Appends accepted before the log was closed have been written.
     #[error("the operation log is closed")]
     Closed,
-    /// A record larger than the log takes. Nothing was queued.
+    /// Nothing was queued.
     #[error(transparent)]
     TooLarge(#[from] TooLarge),
-    /// Entries that do not follow those that stand. Nothing was queued: an error of the caller's.
+    /// A bug in the caller. Nothing was queued.
     #[error(transparent)]
     NotConsecutive(#[from] NotConsecutive),
-    /// The entry does not stand: it was purged, truncated or never there.
-    #[error("entry {index} of the operation log is not there")]
+    /// The entry was purged, truncated or never appended.
+    #[error("entry {index} is not in the operation log")]
     NotThere {
-        /// Which.
         index: u64,
     },
-    /// A group could not be read from any of its drives. Get it from a peer, or stop.
-    #[error("{name} could not be read from any drive: {detail}")]
+    /// The caller must fetch the entries from a peer or stop.
+    #[error("operation log group {name} could not be read from any drive: {detail}")]
     Unreadable {
-        /// Which.
         name: GroupName,
-        /// What each drive said.
+        /// The error from each drive.
         detail: String,
     },
-    /// What lies on the drives is whole, but does not follow from one another. Stop and report: no crash does this.
-    #[error("{name} does not follow what is before it: {source}")]
+    /// The groups are intact but their entries are not consecutive. A crash cannot cause this.
+    #[error("operation log group {name} is inconsistent with the preceding groups: {source}")]
     Inconsistent {
-        /// Which group.
         name: GroupName,
-        /// How.
         source: NotConsecutive,
     },
 }

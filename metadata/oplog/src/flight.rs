@@ -1,26 +1,26 @@
-//! Groups under way: which drives each goes to, and when it may be acknowledged. Pure; the shell around it moves bytes.
+//! Tracks in-flight groups: which drives each is written to, and when it can be acknowledged. Does no I/O.
 //!
 //! ```text
-//! launch(n) -> write to r drives      synced(drive, n) -> acknowledged up to ...
-//!                                     failed(drive)    -> write n, n+1, .. to another, or stop
-//!                                     late(n)          -> write n to others too, and choose the slow ones last
-//!                                     ask_more(n)      -> write n to one more
-//!                                     returned(drive)  -> choose it again, last
+//! launch(n) -> write to r drives      on_synced(drive, n) -> acknowledged up to ...
+//!                                     on_failed(drive)    -> write n, n+1, ... to another drive, or stop
+//!                                     hedge(n)            -> also write n to other drives; prefer them from now on
+//!                                     add_target(n)       -> also write n to one more drive
+//!                                     restore(drive)      -> use the drive again, with the lowest priority
 //! ```
-//! A group is acknowledged when r drives have synced it and every group before it has been acknowledged. Which drives
-//! those are is nobody's state: a start looks at all of them.
+//!
+//! A group is acknowledged when r drives have synced it and all earlier groups are acknowledged. The choice of drives
+//! is not recorded anywhere, because recovery scans all of them.
 
 use std::collections::VecDeque;
 
 use crate::drive_set::DriveSet;
 use crate::group::GroupNumber;
 
-/// Groups under way, over the drives of one roster.
 #[derive(Debug, Clone)]
 pub struct Flight {
     copies: usize,
-    /// The drives in the order in which they are chosen: the same ones while they are healthy, since appending to few
-    /// files costs less than to many. A late one goes to the end.
+    /// Drives in order of preference. The order is stable because appending to few files is cheaper than appending to
+    /// many. A slow drive moves to the end.
     healthy: Vec<usize>,
     under_way: VecDeque<Pending>,
     acknowledged: GroupNumber,
@@ -33,61 +33,54 @@ struct Pending {
     synced: DriveSet,
 }
 
-/// A group that goes to one more drive.
+/// An instruction to write a group to a drive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Send {
-    /// The group.
     pub number: GroupNumber,
-    /// The drive.
     pub drive: usize,
 }
 
-/// Fewer healthy drives than a group needs copies: nothing more can be acknowledged under this epoch.
+/// The write quorum is lost, so nothing more can be acknowledged in this epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{healthy} healthy drives are left in the roster, a group needs {copies}")]
+#[error("{healthy} of its drives are healthy, {copies} are required")]
 pub struct TooFewDrives {
-    /// How many copies a group needs.
     pub copies: usize,
-    /// How many drives could take it.
     pub healthy: usize,
 }
 
 impl Flight {
-    /// Nothing under way; everything up to a group has been acknowledged.
+    /// Starts with no groups in flight.
     pub fn new(copies: usize, healthy: Vec<usize>, acknowledged: GroupNumber) -> Self {
-        assert!(copies > 0, "a group has a copy at least");
+        assert!(copies > 0, "at least one copy is required");
         Self { copies, healthy, under_way: VecDeque::new(), acknowledged }
     }
 
-    /// The last group that may be told to be durable.
+    /// The last group that may be reported as durable.
     pub const fn acknowledged(&self) -> GroupNumber {
         self.acknowledged
     }
 
-    /// How many groups are under way.
     pub fn len(&self) -> usize {
         self.under_way.len()
     }
 
-    /// Whether nothing is under way.
     pub fn is_empty(&self) -> bool {
         self.under_way.is_empty()
     }
 
-    /// The oldest group under way.
     pub fn oldest(&self) -> Option<GroupNumber> {
         self.under_way.front().map(|pending| pending.number)
     }
 
-    /// The drives that groups may go to.
+    /// The drives that can be written, in order of preference.
     pub fn healthy(&self) -> &[usize] {
         &self.healthy
     }
 
-    /// Begins the next group and says where it goes. Numbers follow one another.
+    /// Registers the next group and returns the drives to write it to.
     pub fn launch(&mut self, number: GroupNumber) -> Result<DriveSet, TooFewDrives> {
         let before = self.under_way.back().map_or(self.acknowledged, |pending| pending.number);
-        assert_eq!(number, before.next(), "groups follow one another");
+        assert_eq!(number, before.next(), "group numbers are consecutive");
         if self.healthy.len() < self.copies {
             return Err(self.too_few());
         }
@@ -96,9 +89,9 @@ impl Flight {
         Ok(targets)
     }
 
-    /// A drive has synced a group. Says up to where everything is acknowledged now.
+    /// Records that a drive synced a group. Returns the last acknowledged group.
     pub fn synced(&mut self, drive: usize, number: GroupNumber) -> GroupNumber {
-        // A drive that was left while it was writing may still answer, and counts for nothing.
+        // Ignore a late completion from a drive that was excluded during the write.
         let asked = |pending: &&mut Pending| pending.number == number && pending.targets.contains(drive);
         if let Some(pending) = self.under_way.iter_mut().find(asked) {
             pending.synced.insert(drive);
@@ -111,7 +104,7 @@ impl Flight {
         self.acknowledged
     }
 
-    /// A drive takes nothing more. What it had synced still counts: it lies there. What it had not goes to others.
+    /// Excludes a drive. Its completed syncs still count, and its pending writes are reassigned to other drives.
     pub fn failed(&mut self, drive: usize) -> Result<Vec<Send>, TooFewDrives> {
         self.healthy.retain(|&healthy| healthy != drive);
         let mut sends = Vec::new();
@@ -131,14 +124,14 @@ impl Flight {
         Ok(sends)
     }
 
-    /// A drive takes groups again.
+    /// Allows an excluded drive to be used again.
     pub fn returned(&mut self, drive: usize) {
-        assert!(!self.healthy.contains(&drive), "it had been left");
+        assert!(!self.healthy.contains(&drive), "the drive was excluded");
         self.healthy.push(drive);
     }
 
-    /// A group has been under way for too long, and no drive has synced it: it goes to one more, if there is one. Nobody is
-    /// slower than another so far, so the order stays.
+    /// Adds one more drive for a group that no drive has synced in time. No drive is known to be slower than another,
+    /// so the order of preference does not change.
     pub fn ask_more(&mut self, number: GroupNumber) -> Option<Send> {
         let pending = self.under_way.iter_mut().find(|pending| pending.number == number)?;
         let drive = self.healthy.iter().copied().find(|&other| !pending.targets.contains(other))?;
@@ -146,8 +139,8 @@ impl Flight {
         Some(Send { number, drive })
     }
 
-    /// A group has been under way for too long: it goes to one more drive for each that has not synced it, as far as
-    /// there are others, and those that kept it waiting are chosen last from now on. The first r to sync it count.
+    /// Adds a spare drive for each drive that is slow to sync the group, and moves the slow drives to the end of the
+    /// order of preference. The first r syncs count.
     pub fn late(&mut self, number: GroupNumber) -> Vec<Send> {
         let Some(pending) = self.under_way.iter_mut().find(|pending| pending.number == number) else {
             return Vec::new();
@@ -181,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn acknowledges_in_order_and_never_with_fewer_copies() {
+    fn groups_are_acknowledged_in_order_with_all_copies() {
         let mut flight = Flight::new(2, vec![0, 1, 2], number(7));
         assert_eq!(flight.launch(number(8)).unwrap().iter().collect::<Vec<_>>(), [0, 1]);
         flight.launch(number(9)).unwrap();
@@ -193,42 +186,42 @@ mod tests {
     }
 
     #[test]
-    fn a_failing_drive_is_replaced_until_none_is_left() {
+    fn failed_drive_is_replaced_until_quorum_is_lost() {
         let mut flight = Flight::new(2, vec![0, 1, 2], number(0));
         flight.launch(number(1)).unwrap();
         flight.launch(number(2)).unwrap();
         flight.synced(0, number(1));
         let sends = flight.failed(0).unwrap();
-        assert_eq!(sends, [Send { number: number(2), drive: 2 }], "what 0 had synced counts");
+        assert_eq!(sends, [Send { number: number(2), drive: 2 }], "drive 0's completed sync counts");
         assert_eq!(flight.synced(1, number(1)), number(1));
         assert_eq!(flight.failed(1).unwrap_err(), TooFewDrives { copies: 2, healthy: 1 });
-        assert_eq!(flight.synced(2, number(2)), number(1), "one copy is not two");
+        assert_eq!(flight.synced(2, number(2)), number(1), "one copy is not enough");
         assert!(flight.launch(number(3)).is_err());
     }
 
     #[test]
-    fn a_late_drive_is_overtaken() {
+    fn slow_drive_is_hedged_and_demoted() {
         let mut flight = Flight::new(2, vec![0, 1, 2], number(0));
         flight.launch(number(1)).unwrap();
         flight.synced(1, number(1));
         assert_eq!(flight.late(number(1)), [Send { number: number(1), drive: 2 }]);
-        assert_eq!(flight.late(number(1)), [], "there is no other");
+        assert_eq!(flight.late(number(1)), [], "no spare drive remains");
         assert_eq!(flight.healthy(), [1, 2, 0]);
         assert_eq!(flight.synced(2, number(1)), number(1));
-        assert_eq!(flight.synced(0, number(1)), number(1), "too late, and no harm");
+        assert_eq!(flight.synced(0, number(1)), number(1), "a late sync is ignored");
         assert_eq!(flight.launch(number(2)).unwrap().iter().collect::<Vec<_>>(), [1, 2]);
         assert_eq!(flight.failed(0).unwrap(), []);
     }
 
     #[test]
-    fn one_more_is_asked_and_order_stays() {
+    fn add_target_keeps_drive_order() {
         let mut flight = Flight::new(2, vec![0, 1, 2], number(0));
         flight.launch(number(1)).unwrap();
         assert_eq!(flight.ask_more(number(1)), Some(Send { number: number(1), drive: 2 }));
         assert_eq!(flight.ask_more(number(1)), None);
         assert_eq!(flight.healthy(), [0, 1, 2]);
-        assert_eq!(flight.failed(1).unwrap(), [], "two others have it, or will");
-        assert_eq!(flight.synced(1, number(1)), number(0), "whoever was left counts for nothing");
+        assert_eq!(flight.failed(1).unwrap(), [], "two other targets remain");
+        assert_eq!(flight.synced(1, number(1)), number(0), "a sync from an excluded drive is ignored");
         flight.returned(1);
         assert_eq!(flight.healthy(), [0, 2, 1]);
     }

@@ -1,10 +1,13 @@
-//! The group: what is written and synced at once. One group is one record of a drive's journal, the same bytes on each
-//! of its drives, so that it can be copied unchanged and compared by its digest.
+//! The format of a group, the unit of group commit.
+//!
+//! A group is one journal record. It has identical bytes on every drive, so it can be copied unchanged and compared by
+//! digest.
 //!
 //! ```text
-//! journal record   name = 'g', epoch, number     head = version, GroupHead (CBOR)     body = entries, one after the other
+//! journal record   name = 'g', epoch, number     head = version, GroupHead (CBOR)     body = concatenated entries
 //! ```
-//! The head is under the journal's checksum. The body is under the hashes in the head, one for each append.
+//!
+//! The journal's checksum covers the head. The head contains one hash per append, which together cover the body.
 
 use core::fmt;
 
@@ -15,33 +18,33 @@ use minicbor::{Decode, Encode};
 
 use crate::record::RecordHead;
 
-/// The version of a group's head that this release writes, and the newest that it reads.
+/// The format version that this release writes, and the newest that it can read.
 pub const GROUP_VERSION: u8 = 1;
 
-/// The most bytes of a group's head: a journal takes 1 MiB.
+/// The journal's limit for a record head.
 pub const GROUP_HEAD_BYTES_MAX: usize = 1 << 20;
 
-/// The most bytes of entries in one group. A journal takes 64 MiB in one record; a smaller group keeps the latency of
-/// those behind it bounded, and still lets the device stream.
+/// The journal allows 64 MiB per record. A lower limit bounds the latency of the following groups and is still large
+/// enough for sequential throughput.
 pub const GROUP_BODY_BYTES_MAX: usize = 16 << 20;
 
-/// A group's place in the one sequence. Unique within its epoch only: an abandoned tail's numbers are given again.
+/// The sequence number of a group. It is unique only within an epoch, because the numbers of a discarded tail are
+/// reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
 #[cbor(transparent)]
 pub struct GroupNumber(#[n(0)] pub u64);
 
 impl GroupNumber {
-    /// Before any group.
+    /// Precedes the first group.
     pub const ZERO: Self = Self(0);
 
-    /// The number behind this one. Numbers do not run out: at a million groups a second they last for half a million
-    /// years.
+    /// Cannot overflow in practice: a million groups per second would take half a million years.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
     }
 
-    /// The number before this one; zero stays.
+    /// Saturates at zero.
     #[must_use]
     pub const fn previous(self) -> Self {
         Self(self.0.saturating_sub(1))
@@ -60,12 +63,10 @@ impl fmt::Debug for GroupNumber {
     }
 }
 
-/// A group's whole name.
+/// Identifies a group uniquely.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupName {
-    /// The epoch that it was written under.
     pub epoch: EpochId,
-    /// Its place in the sequence.
     pub number: GroupNumber,
 }
 
@@ -81,17 +82,15 @@ impl fmt::Debug for GroupName {
     }
 }
 
-/// What a record of a log's journal is.
+/// The name of a record in the log's journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum StoredName {
-    /// An epoch's record.
     Epoch(EpochId),
-    /// A group.
     Group(GroupName),
 }
 
 impl StoredName {
-    /// The journal's form: a letter, then ids big-endian.
+    /// Encodes the name as a type letter followed by big-endian ids.
     pub fn encode(self) -> RecordName {
         let mut bytes = Vec::with_capacity(17);
         match self {
@@ -108,7 +107,7 @@ impl StoredName {
         RecordName::new(&bytes)
     }
 
-    /// The inverse; `None` for what is no name of this log's.
+    /// Returns `None` for an unknown name.
     pub fn decode(name: &RecordName) -> Option<Self> {
         let (&kind, ids) = name.as_bytes().split_first()?;
         match kind {
@@ -125,12 +124,12 @@ impl StoredName {
     }
 }
 
-/// What tells two heads apart: 128 bits of blake3 over the head's bytes, which hold the hashes of the body.
+/// A 128-bit BLAKE3 hash of a group's head. It covers the body too, since the head contains the body's hashes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct GroupDigest(pub [u8; 16]);
 
 impl GroupDigest {
-    /// Of a head's persisted form.
+    /// `head` is the encoded head.
     pub fn of(head: &[u8]) -> Self {
         Self(hash128(head))
     }
@@ -142,7 +141,7 @@ impl fmt::Debug for GroupDigest {
     }
 }
 
-/// 128 bits of blake3: enough against every accident, and no one who could forge it gets at these files.
+/// BLAKE3 truncated to 128 bits, which is sufficient to detect accidental corruption.
 pub(crate) fn hash128(bytes: &[u8]) -> [u8; 16] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(bytes);
@@ -155,63 +154,57 @@ pub(crate) fn finish128(hasher: &blake3::Hasher) -> [u8; 16] {
     hash
 }
 
-/// What a group says about itself and its records.
+/// The header of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct GroupHead {
-    /// The epoch that it was written under.
     #[n(0)]
     pub epoch: EpochId,
-    /// Its place in the sequence.
     #[n(1)]
     pub number: GroupNumber,
-    /// The durable end: the last group that had been acknowledged when this one was formed.
+    /// The durable end: the last acknowledged group when this one was formed.
     #[n(2)]
     pub acknowledged: GroupNumber,
-    /// The first group that is needed once this one is acknowledged; what is below it may be gone from then on. At most
-    /// the one behind the durable end: were it higher, a start that finds this group without those between the durable
-    /// end and the floor could not tell a purge from a gap.
+    /// The first group that is still needed once this one is acknowledged. Earlier groups may then be removed.
+    ///
+    /// It is at most `acknowledged + 1`. Otherwise recovery could not tell whether the groups between the durable end
+    /// and the floor were purged or lost.
     #[n(3)]
     pub floor: GroupNumber,
-    /// Its records, in order. Entries' bytes stand in the body, everything else here.
+    /// The records in order. Entry data is stored in the body.
     #[n(4)]
     pub records: Vec<RecordHead>,
 }
 
-/// Bytes that are no group's head.
+/// Why a group head could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GroupDecodeError {
-    /// A newer release wrote it: run that release, or a newer one.
-    #[error("a group of the operation log has format version {found}, this release reads up to {GROUP_VERSION}")]
+    /// The group was written by a newer release.
+    #[error("an operation log group has format version {found}, but this release supports up to {GROUP_VERSION}")]
     Newer {
-        /// The version found.
         found: u8,
     },
-    /// Not the group that was written: take another copy.
-    #[error("not a group's head: {0}")]
+    /// The group is corrupt. Another drive may have an intact copy.
+    #[error("malformed group head: {0}")]
     Malformed(String),
 }
 
 impl GroupHead {
-    /// Its whole name.
     pub const fn name(&self) -> GroupName {
         GroupName { epoch: self.epoch, number: self.number }
     }
 
-    /// How long the body is.
     pub fn body_bytes(&self) -> u64 {
         self.records.iter().map(RecordHead::body_bytes).sum()
     }
 
-    /// The persisted form.
     pub fn encode(&self) -> Bytes {
         let mut bytes = vec![GROUP_VERSION];
         minicbor::encode(self, &mut bytes).expect("writing to memory cannot fail");
-        assert!(bytes.len() <= GROUP_HEAD_BYTES_MAX, "groups are formed within their bounds");
+        assert!(bytes.len() <= GROUP_HEAD_BYTES_MAX, "the pipeline limits the size of a group");
         bytes.into()
     }
 
-    /// The inverse of [`Self::encode`]. Refuses what a newer release wrote, what is cut short, followed by more or too
-    /// large, and what does not hold together.
+    /// Rejects a newer version, truncated or oversized input, trailing bytes and inconsistent fields.
     pub fn decode(bytes: &[u8]) -> Result<Self, GroupDecodeError> {
         let malformed = |what: &dyn fmt::Display| GroupDecodeError::Malformed(what.to_string());
         if bytes.len() > GROUP_HEAD_BYTES_MAX {
@@ -227,25 +220,25 @@ impl GroupHead {
         let mut decoder = minicbor::Decoder::new(body);
         let head: Self = decoder.decode().map_err(|e| malformed(&e))?;
         if decoder.position() != body.len() {
-            return Err(malformed(&"bytes behind its end"));
+            return Err(malformed(&"trailing bytes"));
         }
         if head.number.0 == 0 || head.number.0 == u64::MAX || head.acknowledged >= head.number {
-            return Err(malformed(&"acknowledged before it was written"));
+            return Err(malformed(&"the durable end does not precede the group"));
         }
         if head.floor.0 == 0 || head.floor > head.acknowledged.next() {
-            return Err(malformed(&"a floor above the durable end"));
+            return Err(malformed(&"the floor is beyond the durable end"));
         }
         if head.body_bytes() > GROUP_BODY_BYTES_MAX as u64 {
-            return Err(malformed(&"too large a body"));
+            return Err(malformed(&"the body is too large"));
         }
         Ok(head)
     }
 
-    /// Whether a body is the one that this head describes.
+    /// Checks a body against the lengths and hashes in this head.
     pub fn verify(&self, body: &[u8]) -> bool {
         let mut rest = body;
         for record in &self.records {
-            let length = usize::try_from(record.body_bytes()).expect("bounded when it was decoded");
+            let length = usize::try_from(record.body_bytes()).expect("the length was checked when decoding");
             let Some((mine, behind)) = rest.split_at_checked(length) else { return false };
             if !record.verify(mine) {
                 return false;

@@ -1,33 +1,35 @@
-//! The operation log of one voter, on the voter's own drives: r copies of everything, so that nothing outside the drives
-//! is precious.
+//! The operation log: Cairn's Raft log and write-ahead log, replicated r times across the local drives of one voter.
 //!
-//! The log is one sequence of groups. Records that arrive together (entries, truncations, votes, marks) are one group; a
-//! group goes to r drives of the roster at once and is acknowledged when all of these have synced it and every group
-//! before it has been acknowledged. Which drives those are is nobody's state: a start looks at all of them.
+//! The log is a sequence of groups. Records that arrive together (entries, truncations, votes, checkpoints) form one
+//! group (group commit). A group is written to r drives of the drive set in parallel, and is acknowledged when r drives
+//! have synced it and all earlier groups are acknowledged. The choice of drives is not recorded, because recovery scans
+//! all of them. No state outside the drives is needed.
 //!
 //! ```text
-//! append -> pipeline -> group -> r drives' journals -> acknowledged in order -> answered     (pipeline, flight, oplog)
-//! read   -> memory, else any drive that holds the group                                      (cache, reading)
-//! lapse  -> late or failing drive -> other drives at once, copies anew in the background     (pace, flight, mending)
-//! change -> copies -> no group for a moment -> new epoch -> its first group                  (changing, pipeline/change)
-//! start  -> findings -> decision -> copies -> new epoch -> its first group -> the records    (recover, start, recovered)
+//! append       queue -> group -> r journals -> acknowledge in order           (oplog, pipeline, in_flight)
+//! read         entry cache, or any drive that has the group                   (cache, read)
+//! drive fault  hedge or fail over, then re-replicate in the background        (hedging, in_flight, rereplication)
+//! reconfigure  copy -> pause appends -> new epoch -> its first group          (reconfigure, pipeline/change)
+//! open         scan -> decide -> copy -> new epoch -> its first group         (recover, start, recovered)
 //! ```
 //!
-//! Where to look:
-//! - [`recover`]: what a start makes of what it finds, pure; with [`roster`], [`finding`], [`refusal`] and `lineage`
-//! - [`epoch`], [`group`], [`record`]: what lies on drives; `docs/formats/oplog.md` has the tables
-//! - `start`: what must be durable before what, while starting; `pipeline` and [`flight`]: while running
-//! - [`contents`]: what the records amount to
-//! - [`OpLog`]: what the log's keeper calls
+//! Where to start:
+//! - [`OpLog`]: the public interface
+//! - [`recover`]: the recovery decision, a pure function, with [`quorum`], [`scan`], [`rejection`] and `lineage`
+//! - [`epoch`], [`group`], [`record`]: the on-disk format, specified in `docs/formats/oplog.md`
+//! - `start`, `pipeline` and [`in_flight`]: the order of writes at startup and during operation
+//! - [`contents`]: the logical state that results from the records
 //!
-//! Words:
-//! - **roster**: the drives that take part; **copies** (r): how many of them sync a group before it is acknowledged
-//! - **epoch**: one start, or one change while running, on one roster. Its record names all epochs before it and how much of each counts
-//! - **proven**: an epoch of which a group was found; one without is an attempt cut short, or looks like one
-//! - **durable end**: the last group that had been acknowledged when a group was formed; each group names it
-//! - **floor**: the first group that is still needed; what is below it was purged
-//! - **void**: a group that no history holds any more, wherever it turns up
-//! - **blank**: a drive without any record of this log; one of a roster that is blank has forgotten what it held
+//! Terms:
+//! - **drive set**: the drives that store the log
+//! - **copies** (r): how many drives must sync a group before it is acknowledged
+//! - **epoch**: the period from one startup or reconfiguration to the next. Its record lists all earlier epochs and
+//!   their valid groups
+//! - **proven** epoch: one for which a group was found. An epoch without groups is treated as an incomplete **attempt**
+//! - **durable end**: the last acknowledged group at the time a group was formed, recorded in each group
+//! - **floor**: the first group that has not been purged
+//! - **void** group: one that is not part of the current history and is ignored if found
+//! - **blank** drive: one without any record of this log. A blank member of the drive set has lost its data
 
 mod cache;
 mod changing;

@@ -1,19 +1,19 @@
-//! Which of the epochs found is the one to go on from.
+//! Selects the epoch from which recovery continues.
 //!
-//! An epoch is **proven** when a group of it is found: groups are written only after the epoch's record was synced on all
-//! its quorums, so it really began. An epoch without groups is an attempt that was cut short, or looks like one from
-//! here. It is dropped, but only where that loses nothing:
+//! An epoch is **proven** if one of its groups is found, because groups are written only after all the epoch's quorums
+//! have synced its record. An epoch without groups appears to be an incomplete attempt. It is dropped only if one of
+//! these conditions shows that no data is lost:
 //!
-//! - all but (copies - 1) of its own roster's drives are here: had a group of it been acknowledged, one would be found; or
-//! - its record cannot be on enough drives of one of its quorums: then no group of it was ever written; or
-//! - another epoch, unrelated to it, is proven, and no operator forced either since they parted: both had to pass through
-//!   the same older quorums, each start looks for the other's record there, so only one of them can have got so far.
+//! - At most (copies - 1) drives of its drive set are missing, so any acknowledged group would have been found.
+//! - Its record cannot be on enough drives of one of its quorums, so no group was ever written in it.
+//! - An unrelated epoch is proven, and neither history was forced after they diverged. Both needed the same earlier
+//!   quorums, where each recovery would see the other's record, so only one of them can have begun.
 //!
-//! A first epoch without groups is dropped as well while the drives do not say that the log was formed.
+//! An initial epoch without groups is also dropped if the drives do not record that the log was initialized.
 //!
-//! What is dropped goes into the next epoch's ancestors as void. And where it may have been synced on its quorums, the
-//! next epoch is synced on r of its roster as well: else a later start that sees a late group of it, and so takes it for
-//! proven, might not see what came after.
+//! A dropped epoch becomes a void ancestor of the next one. If it may have reached its quorums, the next epoch is also
+//! synced on r drives of its drive set. Otherwise a later recovery could find a group of the dropped epoch, consider it
+//! proven, and miss its successors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,27 +26,24 @@ use crate::group::GroupNumber;
 use crate::recover::Orders;
 use crate::refusal::Refusal;
 
-/// The epoch to go on from, and those to go on without.
+/// The epoch to continue from, and the attempts to discard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lineage {
-    /// The newest proven epoch; none where the log has not begun yet.
+    /// The newest proven epoch, or `None` for a new log.
     pub base: Option<EpochRecord>,
-    /// Attempts that are dropped.
     pub dropped: Vec<Dropped>,
 }
 
-/// An attempt that is dropped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Dropped {
-    /// Its record.
     pub record: EpochRecord,
-    /// Whether all its quorums may have synced it.
+    /// Whether all its quorums may have synced its record.
     pub may_have_begun: bool,
 }
 
 impl Lineage {
-    /// The ancestors of the epoch that follows: the base's and the base, cut to the last group that is kept; and all others
-    /// that are known, as void.
+    /// Computes the ancestors of the next epoch: the base and its ancestors, truncated to group `last`, and every other
+    /// known epoch as void.
     pub fn ancestors(&self, last: GroupNumber) -> Vec<Ancestor> {
         let mut known: BTreeSet<EpochId> = BTreeSet::new();
         let mut ancestors = Vec::new();
@@ -88,7 +85,7 @@ struct Candidate<'a> {
     proven: bool,
 }
 
-/// Chooses among everything found. `found` holds this log's drives only.
+/// `found` must not contain the records of other logs.
 pub(crate) fn choose(found: &[DriveFinding], formed: bool, orders: &Orders) -> Result<Lineage, Refusal> {
     let mut candidates = gather(found)?;
     let descends = descent(&candidates);
@@ -115,7 +112,7 @@ pub(crate) fn choose(found: &[DriveFinding], formed: bool, orders: &Orders) -> R
                 && unforced_since_parting(candidates[&attempt].record, rival.record)
         });
         let candidate = &candidates[&attempt];
-        // Before the log was formed nobody was told anything, so a formation cut short leaves nothing behind.
+        // Nothing is acknowledged before the log is initialized, so an incomplete initialization can always be dropped.
         let formation = !formed && candidate.record.witnesses.is_empty() && candidate.record.kept.0 == 0;
         let may_have_begun = !formation && judge(found, candidate, rival, orders)?;
         dropped.push(Dropped { record: candidate.record.clone(), may_have_begun });
@@ -142,7 +139,7 @@ fn gather(found: &[DriveFinding]) -> Result<BTreeMap<EpochId, Candidate<'_>>, Re
     Ok(candidates)
 }
 
-/// All pairs (later, earlier) among the epochs whose records were found.
+/// Returns all (descendant, ancestor) pairs among the candidates.
 fn descent(candidates: &BTreeMap<EpochId, Candidate<'_>>) -> BTreeSet<(EpochId, EpochId)> {
     let mut pairs = BTreeSet::new();
     for (&later, candidate) in candidates {
@@ -152,7 +149,7 @@ fn descent(candidates: &BTreeMap<EpochId, Candidate<'_>>) -> BTreeSet<(EpochId, 
     pairs
 }
 
-/// Finds out which epochs have groups, and that each group's epoch is known.
+/// Marks the epochs that have groups as proven, and fails if a group belongs to an unknown epoch.
 fn prove(
     found: &[DriveFinding],
     candidates: &mut BTreeMap<EpochId, Candidate<'_>>,
@@ -165,7 +162,7 @@ fn prove(
             with_groups.entry(name.epoch).or_default().insert(position);
         }
     }
-    // Only the newest records need asking: an ancestor's ancestors are among its descendant's.
+    // The newest records suffice, because a record lists all of its ancestors' ancestors.
     let newest: Vec<EpochId> =
         candidates.keys().copied().filter(|epoch| !descends.iter().any(|(_, earlier)| earlier == epoch)).collect();
     let known: BTreeSet<EpochId> = newest
@@ -183,7 +180,7 @@ fn prove(
     Ok(())
 }
 
-/// Whether an attempt may be dropped, and whether it may have begun.
+/// Fails if the attempt cannot be dropped safely. Otherwise returns whether it may have begun.
 fn judge(found: &[DriveFinding], candidate: &Candidate<'_>, rival: bool, orders: &Orders) -> Result<bool, Refusal> {
     let record = candidate.record;
     let may_hold = |drive: DriveId| {
@@ -207,7 +204,7 @@ fn judge(found: &[DriveFinding], candidate: &Candidate<'_>, rival: bool, orders:
     Ok(true)
 }
 
-/// Whether both went by the quorums alone from the point on where they parted.
+/// Whether neither history contains a forced epoch after the point at which they diverged.
 fn unforced_since_parting(one: &EpochRecord, other: &EpochRecord) -> bool {
     let unforced = |a: &EpochRecord, b: &EpochRecord| {
         let shared: BTreeSet<EpochId> = b.ancestors.iter().map(|ancestor| ancestor.epoch).collect();
@@ -229,8 +226,8 @@ fn settle(
         return Err(Refusal::TwoHistories { epochs });
     }
     let base = leaves.first().map(|leaf| candidates[leaf].record.clone());
-    // A group of the base's history may be of an epoch that only a dropped attempt knows: then the base is not the
-    // newest that began, and its successor's record is gone from every drive here.
+    // A group may belong to an epoch that only a dropped attempt lists. The base is then not the newest epoch that
+    // began, and the record of its successor is missing from all available drives.
     let knows = |epoch: EpochId| {
         base.as_ref().is_some_and(|base| base.id == epoch || base.descends_from(epoch))
             || dropped.iter().any(|attempt| {

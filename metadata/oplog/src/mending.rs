@@ -1,5 +1,5 @@
-//! What a running log does for its drives in the background: copies of a lost drive are made anew elsewhere, while writes
-//! go on; and each drive is looked after, because a file that lost its name is synced without an error.
+//! Background tasks of a running log: re-replication of groups after a drive fails, and a periodic check of each drive.
+//! The check is needed because syncing a deleted file still succeeds.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -14,14 +14,13 @@ use crate::pipeline::{Effects, Short};
 use crate::reading::read_stored;
 use crate::start::epoch_append;
 
-/// So many groups are copied before it is waited for all of them, and so many bytes.
+/// The most groups and bytes that are copied before waiting for their syncs.
 pub(crate) const BATCH_GROUPS: usize = 64;
 const BATCH_BYTES_MAX: usize = 8 << 20;
 
-/// How often a drive is looked after.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Makes copies until each group lies on r drives that are well; then waits until it is told that one does not.
+/// Copies under-replicated groups until each is on r healthy drives, then waits for a notification.
 pub(crate) async fn keep_copies(log: Weak<Shared>, short: Arc<Notify>) {
     let mut behind = GroupNumber::ZERO;
     loop {
@@ -32,13 +31,13 @@ pub(crate) async fn keep_copies(log: Weak<Shared>, short: Arc<Notify>) {
             behind = GroupNumber::ZERO;
             short.notified().await;
         } else {
-            // A group that could not be copied is passed over until a drive comes or goes.
+            // A group that cannot be copied is skipped until a drive fails or returns.
             behind = copy(&shared, batch).await;
         }
     }
 }
 
-/// Copies some groups and says which was the last that was tried.
+/// Copies a batch of groups and returns the number of the last one attempted.
 pub(crate) async fn copy(shared: &Arc<Shared>, batch: Vec<Short>) -> GroupNumber {
     let mut last = GroupNumber::ZERO;
     let mut answers = Vec::new();
@@ -48,12 +47,12 @@ pub(crate) async fn copy(shared: &Arc<Shared>, batch: Vec<Short>) -> GroupNumber
             break;
         }
         let Short { name, places, target } = short;
-        // Whatever becomes of it: the next round begins behind it, and does not turn in place.
+        // Advance even if the copy fails, so that the next round makes progress.
         last = name.number;
         let group = match read_stored(shared, name, &places).await {
             Ok(group) => group,
             Err(error) => {
-                tracing::error!(%error, "a group of the log lies on too few drives and cannot be copied");
+                tracing::error!(%error, "cannot re-replicate an operation log group: no readable copy");
                 continue;
             }
         };
@@ -68,7 +67,7 @@ pub(crate) async fn copy(shared: &Arc<Shared>, batch: Vec<Short>) -> GroupNumber
             let mut effects = Effects::default();
             called.pipeline().copied(target, name, result, called.clock().elapsed(), &mut effects);
             carry_out(&called, effects);
-            // Who asked may have given the drive up.
+            // The receiver may have timed out.
             done.send(()).ok();
         });
         if let Err(error) = submitted {
@@ -82,18 +81,17 @@ pub(crate) async fn copy(shared: &Arc<Shared>, batch: Vec<Short>) -> GroupNumber
     let targets: BTreeSet<usize> = answers.iter().map(|(target, _)| *target).collect();
     let all = async {
         for (_, answer) in answers {
-            // An answer that is dropped came from a journal that has ended: the drive was left.
+            // The sender is dropped if the journal has stopped, in which case the drive was already excluded.
             answer.await.ok();
         }
     };
     if tokio::time::timeout(shared.patience().given_up, all).await.is_err() {
-        tracing::warn!(?targets, "copies of the log are not synced in time");
+        tracing::warn!(?targets, "timed out re-replicating the operation log");
     }
     last
 }
 
-/// Looks after one drive as long as the log is used: whether its files are still there, and, where it was left because it
-/// was full, whether it has room again.
+/// Periodically checks that a drive's files still exist, and whether a drive that was full has space again.
 pub(crate) async fn look_after(log: Weak<Shared>, drive: usize) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
@@ -109,14 +107,14 @@ pub(crate) async fn look_after(log: Weak<Shared>, drive: usize) {
                     shared.pipeline().leave(drive, error, shared.clock().elapsed(), &mut effects);
                     carry_out(&shared, effects);
                 }
-                // A disk that fails says so when it is written to, and one that is full as well.
+                // Other errors, including a full disk, are detected by the next write.
                 _ => {}
             },
         }
     }
 }
 
-/// Uses a drive again that was full. The epoch may have changed since it was left, so it takes its record first.
+/// Restores a drive that was full. It must first store the current epoch record, which may have changed meanwhile.
 async fn take_back(shared: &Arc<Shared>, drive: usize, handle: &JournalHandle) {
     let epoch = {
         let pipeline = shared.pipeline();
@@ -128,7 +126,7 @@ async fn take_back(shared: &Arc<Shared>, drive: usize, handle: &JournalHandle) {
     let mut effects = Effects::default();
     match handle.append(epoch_append(&epoch)).await {
         Ok(place) => shared.pipeline().has_room_again(drive, epoch.id, place, &mut effects),
-        Err(error) => tracing::debug!(drive, %error, "a drive that was full takes nothing yet"),
+        Err(error) => tracing::debug!(drive, %error, "the drive is still not writable"),
     }
     carry_out(shared, effects);
 }

@@ -1,4 +1,4 @@
-//! The running log: what its keeper calls.
+//! [`OpLog`], the public interface of the log, and the code that performs the pipeline's I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -33,7 +33,7 @@ use crate::segments::{Reclaim, SegmentUse};
 use crate::start::{Started, epoch_append, start};
 use crate::stats::Stats;
 
-/// How long a drive may take to mark its journal as closed. One that hangs is recovered at the next start, like after a crash.
+/// A journal that is not closed in time is recovered at the next startup, as after a crash.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The operation log of one voter. Cheap to clone.
@@ -44,24 +44,24 @@ pub struct OpLog {
 
 pub(crate) struct Shared {
     pipeline: Mutex<Pipeline>,
-    /// In the order of the pipeline's positions. Drives come, and none gives its position up; one that was let go is closed.
+    /// Indexed by the pipeline's drive positions. Positions are never reused; a released drive keeps a closed entry.
     drives: RwLock<Vec<Arc<RunningDrive>>>,
     options: Options,
     entropy: Arc<dyn Entropy>,
     shell: Shell,
-    /// Wakes the one who copies groups that lie on too few drives.
+    /// Wakes the re-replication task.
     short: Arc<Notify>,
-    /// Wakes whoever waits for room in the queue, or for the log to be idle.
+    /// Wakes tasks that wait for queue capacity or for a change in the pipeline's state.
     progress: Notify,
-    /// Wakes the one who looks for late groups.
+    /// Wakes the hedging task when a group is formed.
     formed: Arc<Notify>,
-    /// One reclaim at a time.
+    /// Serializes segment reclamation.
     reclaiming: tokio::sync::Mutex<()>,
-    /// One change of the roster at a time.
+    /// Serializes reconfiguration.
     changing: tokio::sync::Mutex<()>,
 }
 
-/// A drive that groups are read from, and written to if it took the epoch.
+/// A drive of a running log. It is writable only if it has stored the current epoch record.
 pub(crate) struct RunningDrive {
     pub id: DriveId,
     pub reader: Option<Reader>,
@@ -69,28 +69,26 @@ pub(crate) struct RunningDrive {
 }
 
 impl RunningDrive {
-    /// A drive.
     pub fn new(id: DriveId, reader: Option<Reader>, handle: Option<JournalHandle>) -> Self {
         Self { id, reader, handle }
     }
 
-    /// Whether any of its files may be open.
     pub fn is_open(&self) -> bool {
         self.reader.is_some() || self.handle.is_some()
     }
 
-    /// Whether it was written to and failed: it takes nothing before the next start.
+    /// Whether a write has failed. The drive cannot be written again until the log is reopened.
     pub fn is_poisoned(&self) -> bool {
         self.handle.as_ref().is_some_and(|handle| handle.poisoned().is_some())
     }
 
-    /// The way to write to it, if the log does.
+    /// `None` if the drive is not open for writing.
     pub fn handle(&self) -> Option<&JournalHandle> {
         self.handle.as_ref()
     }
 }
 
-/// Answers when the records are durable on r drives, and everything before them.
+/// Completes when the appended records and all earlier ones are durable on r drives.
 #[derive(Debug)]
 pub struct Completion {
     answer: oneshot::Receiver<Result<(), OpLogError>>,
@@ -105,12 +103,14 @@ impl Future for Completion {
 }
 
 impl OpLog {
-    /// Finds the log on its drives and starts it, in a new epoch. With [`Shell::Task`] everything runs, and blocks, on the
-    /// current task's runtime; with [`Shell::Thread`] on threads of its own. To be called inside a tokio runtime.
+    /// Recovers the log from its drives and starts a new epoch. Must be called within a tokio runtime. With
+    /// [`Shell::Task`] all I/O blocks that runtime; with [`Shell::Thread`] it runs on dedicated threads.
     ///
-    /// Where fewer drives are here than an acknowledgement needs, but all that is acknowledged is, the log is opened for
-    /// reading alone ([`StartReport::read_only`]). Fails with [`OpLogError::Refused`] and the errors of drives of a later
-    /// release, having changed nothing that stands; with [`OpLogError::NotStarted`] where drives fail on the way.
+    /// If the available drives contain everything that was acknowledged but do not form a write quorum, the log is
+    /// opened read-only ([`StartReport::read_only`]).
+    ///
+    /// [`OpLogError::Rejected`] and the errors for newer formats leave the log's contents unchanged.
+    /// [`OpLogError::NotStarted`] means that drives failed while the new epoch was written.
     pub async fn open(
         drives: Vec<LogDrive>,
         identity: LogIdentity,
@@ -166,7 +166,7 @@ impl OpLog {
             let (id, journal, places) = log.into_parts();
             let highest = places.highest(|name| epoch.counts(name));
             let epoch_segment = places.epoch(epoch.id).map(|place| place.segment);
-            // Nothing is under way yet, so everything up to the last segment written to is known.
+            // No writes are in flight, so the contents of all segments up to the last one are known.
             let newest = highest.keys().copied().chain(epoch_segment).max().unwrap_or(0);
             segments.push(SegmentUse { highest, newest, epoch: epoch_segment });
             let reader = journal.as_ref().map(|journal| journal.reader().clone());
@@ -223,12 +223,12 @@ impl OpLog {
         Ok((log, recovered))
     }
 
-    /// Takes records over, to be written in order behind everything taken over before. They stay together in one group.
-    /// Never waits: the entries can be read from now on, and `done` is called once they are durable on r drives. It is
-    /// called on a drive's thread, so it must be short.
+    /// Queues records to be written in order, all in the same group. Does not block, and the entries are readable
+    /// immediately. `done` is called when they are durable on r drives. It runs on a drive's thread and must be short.
     ///
-    /// Fails with [`OpLogError::Busy`], [`OpLogError::TooLarge`], [`OpLogError::NotConsecutive`], [`OpLogError::Closed`],
-    /// [`OpLogError::ReadOnly`] or [`OpLogError::Stopped`]; then nothing was taken over, and `done` is not called.
+    /// Fails with [`OpLogError::Busy`], [`OpLogError::TooLarge`], [`OpLogError::NotConsecutive`],
+    /// [`OpLogError::Closed`], [`OpLogError::ReadOnly`] or [`OpLogError::Stopped`]. In that case nothing is queued and
+    /// `done` is not called.
     pub fn append_with(
         &self,
         records: Vec<LogRecord>,
@@ -241,38 +241,38 @@ impl OpLog {
         taken
     }
 
-    /// As [`Self::append_with`], answered by a future. Dropping it changes nothing.
+    /// Like [`Self::append_with`], but returns a future. Dropping the future does not cancel the append.
     pub fn append(&self, records: Vec<LogRecord>) -> Result<Completion, OpLogError> {
         let (done, answer) = oneshot::channel();
-        // An asker that went away needs no answer.
+        // The caller may have dropped the future.
         self.append_with(records, move |result| drop(done.send(result)))?;
         Ok(Completion { answer })
     }
 
-    /// Waits until the queue takes records. Another may be quicker: whoever gets [`OpLogError::Busy`] waits again.
+    /// Waits until the queue has capacity. This reserves nothing, so an append may still return [`OpLogError::Busy`].
     pub async fn room(&self) {
         self.shared.until(Pipeline::has_room).await;
     }
 
-    /// Entries from the start of a range on: consecutive, at least one, until the range ends or so many bytes are
-    /// reached. Recent ones come from memory, older ones from a drive, from another where one is damaged.
+    /// Reads consecutive entries from the start of `range`, up to `bytes_max` but at least one. Recent entries come
+    /// from the cache, and older ones from the first drive with an intact copy.
     ///
-    /// Fails with [`OpLogError::NotThere`] where one of them does not stand, and [`OpLogError::Unreadable`].
+    /// Fails with [`OpLogError::NotFound`] or [`OpLogError::Unreadable`].
     pub async fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<Bytes>, OpLogError> {
         crate::reading::read(&self.shared, range, bytes_max).await
     }
 
-    /// Says that entries up to an index are not needed any more, durably, and then gives back what no drive needs. The
-    /// newest vote, committed, mark and purge are said once more before groups that hold them go.
+    /// Durably purges entries up to and including `up_to_index`, then reclaims disk space. The latest control records
+    /// are rewritten first, since the groups that store them may be removed.
     ///
-    /// Fails as [`Self::append_with`] does. Drives that fail to remove files are left to the next purge.
+    /// Fails like [`Self::append_with`]. Segments that cannot be removed are retried at the next purge.
     pub async fn purge(&self, up_to_index: u64, payload: Bytes) -> Result<(), OpLogError> {
         self.append(vec![LogRecord::Purge { up_to_index, payload }])?.await?;
         self.reclaim().await;
         Ok(())
     }
 
-    /// Removes whole segments that hold nothing above the last acknowledged purge.
+    /// Removes the segments that contain only purged groups.
     pub async fn reclaim(&self) {
         let _one = self.shared.reclaiming.lock().await;
         let reclaims = self.shared.pipeline().reclaim();
@@ -289,7 +289,7 @@ impl OpLog {
             .into_iter()
             .filter(|segment| *segment < reclaim.below && !reclaim.needed.contains(segment))
             .collect();
-        // A drive that holds anything of the log holds its newest epoch: else it could not be told from a blank one.
+        // Rewrite the epoch record before removing its segment, or the drive would appear blank.
         if removable.contains(&reclaim.epoch_segment) {
             let epoch = self.shared.pipeline().epoch.clone();
             match handle.append(epoch_append(&epoch)).await {
@@ -306,14 +306,13 @@ impl OpLog {
             match handle.remove_segment(segment).await {
                 Ok(_) => drop(self.shared.pipeline().segments[reclaim.drive].highest.remove(&segment)),
                 Err(error) => {
-                    tracing::warn!(drive = %id, segment, %error, "a segment of the log could not be removed");
+                    tracing::warn!(drive = %id, segment, %error, "cannot remove an operation log segment");
                     return;
                 }
             }
         }
     }
 
-    /// What the log is like right now.
     pub fn stats(&self) -> Stats {
         let drives = self.shared.drives();
         let pipeline = self.shared.pipeline();
@@ -340,34 +339,33 @@ impl OpLog {
         }
     }
 
-    /// Changes the roster, or how many copies there are, while the log runs: in a new epoch, which is answered with; none
-    /// where there is nothing to change. Whoever appends waits for as long as it takes to sync three times. Doing it again
-    /// changes nothing.
+    /// Changes the drive set or the number of copies while the log is running. Returns the new epoch, or `None` if
+    /// nothing needs to change. Appends are paused for about three syncs. Idempotent.
     ///
-    /// After an error the log goes on as before, unless it has stopped.
+    /// After an error the log continues unchanged, unless it has stopped.
     pub async fn change_roster(&self, change: RosterChange) -> Result<Option<Arc<EpochRecord>>, ChangeError> {
         crate::changing::change(&self.shared, change).await
     }
 
-    /// Closes the logs of drives that never come back, so that their disks can be taken out. One that is in the roster stays:
-    /// have it leave first.
+    /// Closes the journals of retired drives so that they can be unmounted. Members of the drive set are skipped;
+    /// remove them with [`Self::reconfigure`] first.
     pub async fn let_go(&self, drives: &BTreeSet<DriveId>) {
         crate::changing::let_go(&self.shared, drives).await;
     }
 
-    /// Writes everything that was taken over and marks the journals as closed. Nothing more is taken over.
+    /// Rejects further appends, writes the queued ones and closes the journals.
     ///
-    /// Fails with [`OpLogError::Stopped`] where not everything could be written. A drive that cannot be closed is
-    /// recovered at the next start, like after a crash.
+    /// Fails with [`OpLogError::Stopped`] if some records could not be written. A journal that cannot be closed is
+    /// recovered at the next startup, as after a crash.
     pub async fn close(&self) -> Result<(), OpLogError> {
         self.shared.pipeline().closing = true;
-        // A change of the roster that is under way ends, or gives up.
+        // Wait for a reconfiguration in progress to finish or abort.
         let _no_change = self.shared.changing.lock().await;
         self.shared.until(Pipeline::is_idle).await;
         let drives = self.shared.drives();
         let closing = drives.iter().filter_map(|drive| Some(close_drive(drive.id, drive.handle()?)));
         for closed in closing.map(tokio::spawn).collect::<Vec<_>>() {
-            // Only the end of the runtime cuts it short.
+            // The task fails only if the runtime is shutting down.
             drop(closed.await);
         }
         match self.shared.pipeline().stopped() {
@@ -388,27 +386,25 @@ impl Shared {
         self.pipeline.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// All of them, by position.
+    /// All drives, indexed by position.
     pub fn drives(&self) -> Vec<Arc<RunningDrive>> {
         self.drives.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// How many there are.
     pub fn drives_len(&self) -> usize {
         self.drives.read().unwrap_or_else(PoisonError::into_inner).len()
     }
 
-    /// The one at a position that the pipeline named.
     pub fn drive(&self, position: usize) -> Arc<RunningDrive> {
         self.drives.read().unwrap_or_else(PoisonError::into_inner)[position].clone()
     }
 
-    /// The one with an id, and its position.
+    /// Returns the position and state of the drive with the given id.
     pub fn find(&self, id: DriveId) -> Option<(usize, Arc<RunningDrive>)> {
         self.drives().into_iter().enumerate().find(|(_, drive)| drive.id == id)
     }
 
-    /// Takes a drive in, or takes it in anew. Nothing is written to it before it is in a roster.
+    /// Adds or reopens a drive and returns its position. Groups are written to it only after it joins the drive set.
     pub fn admit(&self, drive: RunningDrive, dir: PathBuf, segments: SegmentUse) -> usize {
         let mut drives = self.drives.write().unwrap_or_else(PoisonError::into_inner);
         let position = self.pipeline().admit(drive.id, dir, segments);
@@ -420,14 +416,14 @@ impl Shared {
         position
     }
 
-    /// Nothing is read from a drive any more, nor written to it.
+    /// Stops using a drive for both reads and writes.
     pub fn put_away(&self, position: usize) {
         let mut drives = self.drives.write().unwrap_or_else(PoisonError::into_inner);
         let id = drives[position].id;
         drives[position] = Arc::new(RunningDrive::new(id, None, None));
     }
 
-    /// Waits until the pipeline is as it should be.
+    /// Waits until `ready` returns true.
     pub async fn until(&self, ready: impl Fn(&Pipeline) -> bool) {
         loop {
             let progress = self.progress.notified();
@@ -438,7 +434,6 @@ impl Shared {
         }
     }
 
-    /// Wakes those who wait.
     pub fn progressed(&self) {
         self.progress.notify_waiters();
     }
@@ -479,26 +474,27 @@ impl Drop for Shared {
     }
 }
 
-/// Closes one drive's journal, unless the drive hangs.
+/// Closes a drive's journal, with a timeout.
 pub(crate) fn close_drive(id: DriveId, handle: &JournalHandle) -> impl Future<Output = ()> + Send + 'static {
     let handle = handle.clone();
     async move {
         match tokio::time::timeout(CLOSE_PATIENCE, handle.close()).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(drive = %id, %error, "a drive's log could not be closed"),
-            Err(_) => tracing::warn!(drive = %id, "a drive does not answer, and its log is not closed"),
+            Ok(Err(error)) => tracing::warn!(drive = %id, %error, "cannot close the operation log journal"),
+            Err(_) => tracing::warn!(drive = %id, "timed out closing the operation log journal"),
         }
     }
 }
 
-/// Hands groups to journals and answers, with the lock free: a journal that has ended answers at once.
+/// Submits writes and runs callbacks. The pipeline lock must not be held, because a stopped journal completes a write
+/// immediately.
 pub(crate) fn carry_out(shared: &Arc<Shared>, effects: Effects) {
     let mut todo = vec![effects];
     while let Some(effects) = todo.pop() {
         let Effects { sends, answers, formed, short, progressed } = effects;
         for (send, append) in sends {
             let running = shared.drive(send.drive);
-            let handle = running.handle().expect("only running drives are chosen");
+            let handle = running.handle().expect("the drive is open for writing");
             let called = shared.clone();
             let submitted = handle.submit(append, move |result| {
                 let mut effects = Effects::default();
@@ -524,7 +520,7 @@ pub(crate) fn carry_out(shared: &Arc<Shared>, effects: Effects) {
     }
 }
 
-/// Looks after groups that are under way for too long, as long as the log is used.
+/// Hedges slow writes for as long as the log exists.
 async fn look_for_late(log: Weak<Shared>, formed: Arc<Notify>) {
     loop {
         let wait = {
@@ -536,14 +532,14 @@ async fn look_for_late(log: Weak<Shared>, formed: Arc<Notify>) {
         };
         match wait {
             Some(wait) => tokio::time::sleep(wait).await,
-            // Nothing is under way. Whoever forms the next group says so, and so does the end of the log.
+            // Nothing is in flight. Forming a group or dropping the log sends a notification.
             None => formed.notified().await,
         }
     }
 }
 
 fn to_unit(records: Vec<LogRecord>, answer: Answer) -> Result<Unit, OpLogError> {
-    assert!(!records.is_empty(), "there is something to append");
+    assert!(!records.is_empty(), "an append must contain at least one record");
     let mut unit = Unit { heads: Vec::with_capacity(records.len()), body: Vec::new(), entries: Vec::new(), answer };
     for record in records {
         if let LogRecord::Append { first_index, entries } = &record {
@@ -556,7 +552,7 @@ fn to_unit(records: Vec<LogRecord>, answer: Answer) -> Result<Unit, OpLogError> 
     Ok(unit)
 }
 
-/// Follows all records that are kept.
+/// Replays the kept groups.
 fn read_contents(started: &Started) -> Result<Contents, OpLogError> {
     let Kept { groups, .. } = &started.kept;
     let mut contents = Contents::default();

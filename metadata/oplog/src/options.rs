@@ -1,4 +1,4 @@
-//! What the log's keeper decides.
+//! The configuration of the operation log.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -14,20 +14,18 @@ use crate::pace::Patience;
 use crate::record::CONTROL_BYTES_MAX;
 use crate::recover::Orders;
 
-/// Stands in every segment of a log, so that a drive's chunks are never read as one.
+/// Written to every segment, so that a chunk journal is never mistaken for a log.
 pub(crate) const OWNER: OwnerKind = OwnerKind(*b"oplog\0\0\0");
 
-/// The directory of a drive that its part of the log lies in.
+/// The subdirectory of a drive that contains the log.
 pub(crate) const LOG_DIR: &str = "log";
 
-/// A drive that the log may lie on. Whoever hands it in has locked it.
+/// A drive that may store the log. The caller must hold its lock.
 #[derive(Clone)]
 pub struct LogDrive {
-    /// Its name.
     pub id: DriveId,
-    /// Its directory; the log lies in `log` below it.
+    /// The drive's root directory.
     pub dir: PathBuf,
-    /// The filesystem.
     pub files: Arc<dyn Files>,
 }
 
@@ -37,38 +35,33 @@ impl fmt::Debug for LogDrive {
     }
 }
 
-/// How the log is kept.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// See [`crate::recover::Setting::formed`].
+    /// See [`crate::recover::RecoveryParams::initialized`].
     pub formed: bool,
-    /// What [`crate::roster::copies_wanted`] says.
+    /// See [`crate::copies_wanted`].
     pub copies_wanted: u8,
-    /// What people and the log have said about drives.
     pub orders: Orders,
-    /// How long a new segment of a drive's journal is. Purging removes whole segments.
+    /// The size of a journal segment. Space is reclaimed in whole segments.
     pub segment_bytes: u64,
-    /// What must be left on a filesystem after a segment was allocated there.
+    /// The free space that must remain in the file system after a segment is allocated.
     pub reserve_bytes: u64,
-    /// How many bytes of recent entries are kept in memory, beside those under way.
+    /// The size of the entry cache. Entries that are not yet durable may exceed it.
     pub cache_bytes: usize,
-    /// How many bytes of records may wait for their group; the last to be taken may go beyond it.
+    /// The size limit of the append queue. One append may exceed it.
     pub queue_bytes: usize,
-    /// How many groups may be under way at once. With one, a lone append waits for whoever is being synced; with more,
-    /// groups are smaller.
+    /// The most groups in flight. With one, an append waits for the current sync; with more, groups are smaller.
     pub groups_under_way: usize,
-    /// After how long a drive is late that has not synced what another one has: the group goes to others too. At least as
-    /// long again as the other one took, so that a pause of all drives makes nobody late.
+    /// How long after the first sync of a group it is also written to other drives. The delay is extended in proportion
+    /// to the time of that first sync, so that a stall of all drives does not trigger hedging.
     pub late_after: Duration,
-    /// After how long a drive is given up that does not answer at all, though others do.
+    /// A drive that has not completed a write after this long, while other drives have, is excluded.
     pub given_up_after: Duration,
-    /// Dates the records, for people.
     pub clock: Arc<dyn Clock>,
 }
 
 impl Options {
-    /// The usual: segments of 64 MiB, 32 MiB of recent entries, 64 MiB waiting, one group under way, another drive after
-    /// a quarter of a second, none of a drive that hangs for half a minute. Says neither how many copies are wanted nor that the log was formed.
+    /// Returns the default options. The caller must set `copies_wanted` and `initialized`.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             formed: false,
@@ -93,19 +86,19 @@ impl Options {
         let record = usize::try_from(self.segment_bytes - 3 * BLOCK_BYTES).unwrap_or(usize::MAX);
         let head = (record / 2 - BLOCK_BYTES as usize).min(GROUP_HEAD_BYTES_MAX);
         let control = CONTROL_BYTES_MAX.min(head / 8);
-        // A group that purges says every control record once more.
+        // Leave space for the control records that are rewritten with a purge.
         let restated = 4 * (control + 64) + 128;
         Limits { body: (record / 2).min(GROUP_BODY_BYTES_MAX), head: head - restated, control }
     }
 }
 
-/// What one group may hold, so that it fits into a segment.
+/// Size limits that make a group fit in a segment.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
-    /// Bytes of entries.
+    /// Total entry data.
     pub body: usize,
-    /// Bytes of records in the head, without those restated.
+    /// Encoded records in the head, excluding rewritten control records.
     pub head: usize,
-    /// Bytes of one control record's payload.
+    /// The payload of one control record.
     pub control: usize,
 }

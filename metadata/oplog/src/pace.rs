@@ -1,8 +1,8 @@
-//! How quickly drives answer, each against the others. Pure: the shell says what time it is.
+//! Decides when to hedge a write and when to exclude an unresponsive drive. The caller supplies the time.
 //!
-//! A drive is late when another one has synced the same group and it has not for as long again. So a pause of all drives at
-//! once, which often share a device, makes nobody late: nothing is moved for it. Where no drive has answered at all for a
-//! long while, one more is asked; if that one answers, the others are late against it.
+//! A drive is slow only relative to another drive that has synced the same group. Drives often share a device, so a
+//! stall of all of them must not cause hedging. If no drive completes a write for a long time, one more drive is tried;
+//! if it succeeds, the others are slow relative to it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -11,18 +11,17 @@ use cairn_core::Elapsed;
 
 use crate::group::GroupNumber;
 
-/// After how many times the usual patience one more drive is asked, where none has answered.
+/// If no drive has synced a group after this multiple of the hedge delay, one more drive is tried.
 const SILENCES: u32 = 4;
 
-/// What was sent and what came back.
+/// Tracks the timing of outstanding writes.
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
     groups: BTreeMap<GroupNumber, Times>,
-    /// For each drive what it was sent and has not answered, oldest first: a journal answers in order.
+    /// The outstanding writes of each drive, oldest first. A journal completes writes in order.
     unanswered: Vec<VecDeque<(GroupNumber, Elapsed)>>,
 }
 
-/// A group under way.
 #[derive(Debug, Clone, Copy)]
 struct Times {
     since: Elapsed,
@@ -30,25 +29,24 @@ struct Times {
     asked_more: u32,
 }
 
-/// How long is waited for whom.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Patience {
-    /// See [`crate::Options::late_after`].
+    /// See [`crate::Options::hedge_after`].
     pub late: Duration,
-    /// See [`crate::Options::given_up_after`].
+    /// See [`crate::Options::drive_timeout`].
     pub given_up: Duration,
 }
 
-/// What is due.
+/// The timers that have expired.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Due {
-    /// Groups that some drive has synced and others have not for too long.
+    /// Groups that one drive has synced and another has not synced in time.
     pub late: Vec<GroupNumber>,
-    /// Groups that no drive has synced for too long.
+    /// Groups that no drive has synced in time.
     pub silent: Vec<GroupNumber>,
-    /// Drives that have not answered for so long that they are given up, though the group went on without them.
+    /// Drives that have timed out on a group that was acknowledged without them.
     pub given_up: Vec<usize>,
-    /// After how long something else may be due; none while nothing is under way.
+    /// The time until the next timer expires, or `None` if nothing is outstanding.
     pub wait: Option<Duration>,
 }
 
@@ -75,25 +73,25 @@ impl Pace {
         }
     }
 
-    /// Nothing more is expected of a drive.
+    /// Discards the outstanding writes of an excluded drive.
     pub fn left(&mut self, drive: usize) {
         if let Some(unanswered) = self.unanswered.get_mut(drive) {
             unanswered.clear();
         }
     }
 
-    /// Nobody waits any more for groups up to this one.
+    /// Stops tracking the groups up to and including `up_to`.
     pub fn acknowledged(&mut self, up_to: GroupNumber) {
         self.groups = self.groups.split_off(&up_to.next());
     }
 
-    /// Whether a drive has owed an answer for so long that nothing more should be asked of it now.
+    /// Whether a drive has an overdue write and should not be given more work.
     pub fn is_slow(&self, drive: usize, patience: Patience, now: Elapsed) -> bool {
         let oldest = self.unanswered.get(drive).and_then(VecDeque::front);
         oldest.is_some_and(|(_, since)| now.since(*since) >= patience.late)
     }
 
-    /// What is due now. To be asked again after [`Due::wait`], and when a group was formed.
+    /// Returns the expired timers. Call again after [`Due::wait`], and whenever a group is formed.
     pub fn due(&mut self, now: Elapsed, patience: Patience, acknowledged: GroupNumber) -> Due {
         let mut due = Due::default();
         let mut soonest = |wait: Duration| due.wait = Some(due.wait.map_or(wait, |least: Duration| least.min(wait)));
@@ -113,7 +111,7 @@ impl Pace {
                 times.asked_more += 1;
                 due.silent.push(number);
             }
-            // What is late is looked at again after the same time: another drive may have become free.
+            // Check again later, when another drive may be available.
             soonest(patience.late);
         }
         for (drive, unanswered) in self.unanswered.iter().enumerate() {
@@ -122,7 +120,7 @@ impl Pace {
             };
             let left = patience.given_up.saturating_sub(now.since(*since));
             if left.is_zero() {
-                tracing::debug!(drive, %number, "a drive owes an answer for too long");
+                tracing::debug!(drive, %number, "write to drive timed out");
                 due.given_up.push(drive);
             } else {
                 soonest(left);
@@ -150,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn late_is_late_against_another() {
+    fn drive_is_slow_relative_to_first_sync() {
         let mut pace = sent_to_three();
         pace.answered(0, GroupNumber(1), true, at(2));
         let due = pace.due(at(3), PATIENCE, GroupNumber(0));
@@ -159,16 +157,16 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_of_all_drives_makes_nobody_late() {
+    fn stall_of_all_drives_is_not_hedged() {
         let mut pace = sent_to_three();
         assert_eq!(pace.due(at(900), PATIENCE, GroupNumber(0)).late, []);
         pace.answered(0, GroupNumber(1), true, at(900));
-        assert_eq!(pace.due(at(1300), PATIENCE, GroupNumber(0)).late, [], "as long again as the first one took");
+        assert_eq!(pace.due(at(1300), PATIENCE, GroupNumber(0)).late, [], "the delay grows with the time of the first sync");
         assert_eq!(pace.due(at(2700), PATIENCE, GroupNumber(0)).late, [GroupNumber(1)]);
     }
 
     #[test]
-    fn where_nobody_answers_one_more_is_asked_now_and_then() {
+    fn stalled_group_periodically_gets_another_drive() {
         let mut pace = sent_to_three();
         assert_eq!(pace.due(at(1000), PATIENCE, GroupNumber(0)).silent, [GroupNumber(1)]);
         assert_eq!(pace.due(at(1100), PATIENCE, GroupNumber(0)).silent, []);
@@ -176,9 +174,9 @@ mod tests {
     }
 
     #[test]
-    fn only_who_was_gone_on_without_is_given_up() {
+    fn drive_times_out_only_after_group_is_acknowledged() {
         let mut pace = sent_to_three();
-        assert!(pace.due(at(60_000), PATIENCE, GroupNumber(0)).given_up.is_empty(), "all of them hang");
+        assert!(pace.due(at(60_000), PATIENCE, GroupNumber(0)).given_up.is_empty(), "all drives are stalled");
         pace.answered(0, GroupNumber(1), true, at(60_000));
         pace.answered(1, GroupNumber(1), true, at(60_000));
         pace.acknowledged(GroupNumber(1));

@@ -1,13 +1,16 @@
-//! From queued records to groups, and from synced copies to answers. One lock, held for look-ups only: whoever brings
-//! records forms the next group if none is under way, and the journal thread whose sync completes a group answers for it
-//! and forms the next. So a lone append makes one hop to the drives and one back.
+//! The group commit pipeline, from queued records to acknowledgements.
+//!
+//! All state is under one lock, which is never held during I/O. The appending thread forms the next group if the limit
+//! on in-flight groups allows it. The journal thread whose sync completes a group acknowledges it and forms the next. A
+//! single append therefore needs only one thread handoff to the drives and one back.
 //!
 //! ```text
-//! enqueue -> queue -> form -> r journals -> synced -> acknowledged in order -> answers
+//! enqueue -> queue -> form -> r journals -> synced -> acknowledged in order -> callbacks
 //!                      ^---------------------------------------'
 //! ```
-//! What must not happen under the lock: handing a group to a journal (it may answer at once) and answering. Both are
-//! collected as [`Effects`] and carried out by the caller once the lock is free.
+//!
+//! Submitting a write (which may complete immediately) and running a callback must not happen under the lock. Both are
+//! collected in [`Effects`], which the caller applies after releasing it.
 
 mod change;
 mod copies;
@@ -39,19 +42,19 @@ use change::Attempt;
 pub(crate) use change::Progress;
 pub(crate) use copies::{Members, Short};
 
-/// Called once, with what became of the records.
+/// Called once with the result of an append.
 pub(crate) type Answer = Box<dyn FnOnce(Result<(), OpLogError>) + core::marker::Send>;
 
-/// Below this many bytes a part, and above this many parts, a body is gathered into one piece: system calls take few
-/// parts at once, and it is written several times.
+/// A body with at least this many small parts is copied into one buffer, because a vectored write accepts a limited
+/// number of parts and the body is written r times.
 const PARTS_GATHERED_MIN: usize = 32;
 const PART_GATHERED_BYTES_MAX: usize = 16 << 10;
 
-/// Records that stay together.
+/// The records of one append, which are written in the same group.
 pub(crate) struct Unit {
     pub heads: Vec<RecordHead>,
     pub body: Vec<Bytes>,
-    /// Entries with their indexes, for those who read them before they are written.
+    /// The entries with their indexes, for the cache.
     pub entries: Vec<(u64, Bytes)>,
     pub answer: Answer,
 }
@@ -71,27 +74,27 @@ struct UnderWay {
     answers: Vec<Answer>,
 }
 
-/// What is to be done once the lock is free.
+/// Actions to perform after the lock is released.
 #[derive(Default)]
 pub(crate) struct Effects {
     pub sends: Vec<(Send, Append)>,
     pub answers: Vec<(Answer, Result<(), OpLogError>)>,
-    /// Whether a group was formed, so that someone looks whether it is late.
+    /// A group was formed, so the hedging task must be woken.
     pub formed: bool,
-    /// Whether groups lie on too few drives, so that someone copies them.
+    /// Groups are under-replicated, so the re-replication task must be woken.
     pub short: bool,
-    /// Whether a group was acknowledged, or none will be any more: also one that nobody waits for the records of.
+    /// A group was acknowledged, even an empty one, or the log stopped.
     pub progressed: bool,
 }
 
-/// Where a group lies.
+/// The locations of a group's copies.
 #[derive(Debug, Clone)]
 pub(crate) struct Stored {
     pub epoch: EpochId,
     pub places: Vec<(usize, Place)>,
 }
 
-/// Counters since the start.
+/// Counted since the log was opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Counters {
     pub groups: u64,
@@ -100,7 +103,7 @@ pub(crate) struct Counters {
     pub copied: u64,
 }
 
-/// Everything under the lock.
+/// The mutable state of a running log.
 pub(crate) struct Pipeline {
     pub epoch: Arc<EpochRecord>,
     pub flight: Flight,
@@ -110,21 +113,21 @@ pub(crate) struct Pipeline {
     pub segments: Vec<SegmentUse>,
     pub counters: Counters,
     pub failed: Vec<DriveFailure>,
-    /// Drives that were left because they were full: they are asked again.
+    /// Drives that were excluded because they were full. They are retried periodically.
     pub full: BTreeSet<usize>,
-    /// Groups that lie on fewer drives than they should; see [`Self::next_short`].
+    /// The number of under-replicated groups; see [`Self::next_under_replicated`].
     pub short: usize,
-    /// The floor that has taken effect: what is below it may be removed.
+    /// The floor of the last acknowledged group. Earlier groups may be removed.
     pub floor_acknowledged: GroupNumber,
     pub closing: bool,
-    /// The epoch that is being written while the log runs.
+    /// The epoch that a reconfiguration is writing.
     attempt: Option<Attempt>,
-    /// Epochs that were written to some drives and not begun. The next one names them as void.
+    /// Epochs that were written to some drives but never began. The next epoch lists them as void.
     given_up: Vec<Arc<EpochRecord>>,
-    /// Whether no group is formed, because the epoch is about to change.
+    /// Set during an epoch change, when no groups may be formed.
     paused: bool,
     drives: Vec<DriveId>,
-    /// Where their journals lie, for messages.
+    /// The journal directories, for error messages.
     dirs: Vec<PathBuf>,
     copies: usize,
     pace: Pace,
@@ -134,11 +137,11 @@ pub(crate) struct Pipeline {
     queue_bytes_max: usize,
     under_way: VecDeque<UnderWay>,
     under_way_max: usize,
-    /// What stands once everything queued is written.
+    /// This and `purged_index` include the effect of queued records.
     next_index: Option<u64>,
     purged_index: Option<u64>,
     last_formed: GroupNumber,
-    /// The floor that the last group formed names.
+    /// The floor recorded in the last group formed.
     floor: GroupNumber,
     limits: Limits,
     stopped: Option<OpLogError>,
@@ -163,7 +166,7 @@ pub(crate) struct Beginning {
 
 impl Pipeline {
     pub fn new(beginning: Beginning) -> Self {
-        assert!(beginning.groups_under_way > 0, "one group at least can be under way");
+        assert!(beginning.groups_under_way > 0, "at least one group must be allowed in flight");
         let mut pipeline = Self {
             copies: beginning.epoch.quorum.copies_len(),
             epoch: beginning.epoch,
@@ -201,12 +204,11 @@ impl Pipeline {
         pipeline
     }
 
-    /// Whether nothing waits and nothing is under way.
     pub fn is_idle(&self) -> bool {
         self.queue.is_empty() && self.under_way.is_empty()
     }
 
-    /// Whether records may be brought. A stopped log takes them too, and says that it has stopped.
+    /// Whether an append can be attempted. True for a stopped log, so that waiters receive its error.
     pub fn has_room(&self) -> bool {
         self.queued_bytes < self.queue_bytes_max || self.stopped.is_some()
     }
@@ -219,7 +221,7 @@ impl Pipeline {
         self.stopped.as_ref()
     }
 
-    /// The first index that stands once everything queued is written.
+    /// The first live index, including queued records.
     pub fn first_index(&self) -> Option<u64> {
         let first = match (self.contents.first_index(), self.queue.iter().filter_map(|unit| unit.lowest_index).min()) {
             (Some(formed), Some(queued)) => Some(formed.min(queued)),
@@ -229,17 +231,17 @@ impl Pipeline {
         self.next_index.filter(|&next| first < next).map(|_| first)
     }
 
-    /// The index behind the last that stands once everything queued is written.
+    /// The index after the last entry, including queued records.
     pub const fn next_index(&self) -> Option<u64> {
         self.next_index
     }
 
-    /// Whether an entry stands once everything queued is written.
+    /// Whether an entry is live, including queued records.
     pub fn stands(&self, index: u64) -> bool {
         self.first_index().is_some_and(|first| index >= first) && self.next_index.is_some_and(|next| index < next)
     }
 
-    /// Takes records over. On an error nothing was, and the answer is not called.
+    /// Queues an append. On error, nothing is queued and the callback is not called.
     pub fn enqueue(&mut self, unit: Unit, now: Elapsed, effects: &mut Effects) -> Result<(), OpLogError> {
         if let Some(stopped) = &self.stopped {
             return Err(stopped.clone());
@@ -248,7 +250,7 @@ impl Pipeline {
             return Err(OpLogError::Closed);
         }
         let (head_bytes, body_bytes) = self.measure(&unit)?;
-        // One unit may go beyond the bound, so that there is room exactly when it is said that there is.
+        // One append may exceed the limit, so that this check agrees exactly with `has_capacity`.
         if !self.has_room() {
             return Err(OpLogError::Busy);
         }
@@ -270,13 +272,13 @@ impl Pipeline {
         let check = |what, found: usize, max: usize| {
             if found > max { Err(TooLarge { what, found: found as u64, max: max as u64 }) } else { Ok(()) }
         };
-        check("bytes of a control record", control, self.limits.control)?;
-        check("bytes of heads of one append", head, self.limits.head)?;
-        check("bytes of one append", body, self.limits.body)?;
+        check("control record size", control, self.limits.control)?;
+        check("append header size", head, self.limits.head)?;
+        check("append size", body, self.limits.body)?;
         Ok((head, body))
     }
 
-    /// Where the indexes stand after these records.
+    /// Computes the next index and the purged index after these records.
     fn follow(&self, heads: &[RecordHead]) -> Result<(Option<u64>, Option<u64>), NotConsecutive> {
         let (mut next, mut purged) = (self.next_index, self.purged_index);
         for head in heads {
@@ -315,7 +317,7 @@ impl Pipeline {
         }
     }
 
-    /// Forms groups as long as there is something for them and there may be more under way.
+    /// Forms groups from the queue until the in-flight limit is reached.
     fn form(&mut self, now: Elapsed, effects: &mut Effects) {
         while self.stopped.is_none()
             && !self.paused
@@ -327,21 +329,21 @@ impl Pipeline {
         }
     }
 
-    /// Forms one group; without units an empty one, which proves an epoch.
+    /// Forms one group. An empty group is used to prove a new epoch.
     fn form_group(&mut self, units: Vec<Queued>, now: Elapsed, effects: &mut Effects) {
         let number = self.last_formed.next();
         let mut heads: Vec<RecordHead> = units.iter().flat_map(|unit| unit.heads.iter().cloned()).collect();
         let purges = heads.iter().any(|head| matches!(head, RecordHead::Purge { .. }));
         if purges {
             let restated = self.contents.restate().into_iter();
-            let restated = restated.map(|record| record.split().expect("it was taken once").0);
+            let restated = restated.map(|record| record.split().expect("the record was accepted before").0);
             heads.splice(0..0, restated.collect::<Vec<_>>());
         }
         for (ordinal, head) in heads.iter().enumerate() {
-            self.contents.apply(head, number, ordinal).expect("indexes were followed when it was queued");
+            self.contents.apply(head, number, ordinal).expect("the indexes were checked by enqueue");
         }
         if purges {
-            // Everything before the first entry that stands is said again here or not needed any more.
+            // Groups before the first live entry are no longer needed, since their control records are rewritten here.
             let standing = self.contents.first_group().unwrap_or(number);
             self.floor = standing.min(self.flight.acknowledged().next()).max(self.floor);
         }
@@ -386,7 +388,7 @@ impl Pipeline {
         units
     }
 
-    /// What a drive's journal says of a group that it was sent.
+    /// Handles the completion of a group write on one drive.
     pub fn written(
         &mut self,
         send: Send,
@@ -411,12 +413,12 @@ impl Pipeline {
         }
     }
 
-    /// A drive takes nothing more: what it has not synced goes to others at once, and what it had is copied.
+    /// Excludes a failed drive. Its pending writes are redirected, and its synced groups are re-replicated.
     pub fn leave(&mut self, drive: usize, source: Arc<JournalError>, now: Elapsed, effects: &mut Effects) {
         let was_healthy = self.flight.healthy().contains(&drive);
         if was_healthy {
             let name = self.drives[drive];
-            tracing::warn!(drive = %name, error = %source, "the log leaves a drive that fails");
+            tracing::warn!(drive = %name, error = %source, "the operation log stopped using a drive after a write error");
             if matches!(*source, JournalError::Full { .. }) {
                 self.full.insert(drive);
             }
@@ -436,21 +438,21 @@ impl Pipeline {
         }
     }
 
-    /// Sends what has been under way for too long to other drives too, and gives up those that never answer. Says when to
-    /// look again: none while nothing is under way.
+    /// Hedges slow writes and excludes drives that have timed out. Returns the time until the next check, or `None` if
+    /// nothing is outstanding.
     pub fn look_for_late(&mut self, now: Elapsed, effects: &mut Effects) -> Option<Duration> {
         let due = self.pace.due(now, self.patience, self.flight.acknowledged());
         for number in due.late {
             let sends = self.flight.late(number);
             if !sends.is_empty() {
                 self.counters.late += 1;
-                tracing::warn!(%number, ?sends, "a group of the log is late and goes to another drive too");
+                tracing::warn!(%number, ?sends, "slow operation log write; also writing to another drive");
                 self.send_again(sends, now, effects);
             }
         }
         for number in due.silent {
             if let Some(send) = self.flight.ask_more(number) {
-                tracing::warn!(%number, ?send, "no drive answers, one more is asked");
+                tracing::warn!(%number, ?send, "no drive has completed an operation log write; trying one more drive");
                 self.send_again(vec![send], now, effects);
             }
         }
@@ -465,7 +467,7 @@ impl Pipeline {
     fn send_again(&mut self, sends: Vec<Send>, now: Elapsed, effects: &mut Effects) {
         for send in sends {
             let group = self.under_way.iter().find(|group| group.number == send.number);
-            let append = group.expect("what is in flight is under way").append.clone();
+            let append = group.expect("a tracked group is in flight").append.clone();
             self.pace.sent(send.drive, send.number, now);
             effects.sends.push((send, append));
         }
@@ -474,11 +476,11 @@ impl Pipeline {
     fn acknowledge(&mut self, effects: &mut Effects) {
         let acknowledged = self.flight.acknowledged();
         while self.under_way.front().is_some_and(|oldest| oldest.number <= acknowledged) {
-            let group = self.under_way.pop_front().expect("it was just seen");
+            let group = self.under_way.pop_front().expect("the queue is not empty");
             self.floor_acknowledged = group.floor;
             effects.progressed = true;
             if !self.failed.is_empty() && self.is_short(group.number) {
-                // A drive failed after it had synced the group: that counts, and is one copy too few.
+                // A drive failed after syncing the group. The sync counts, but the copy must be replaced.
                 self.short += 1;
                 effects.short = true;
             }
@@ -491,10 +493,10 @@ impl Pipeline {
         self.cache.evict(lowest.unwrap_or(u64::MAX));
     }
 
-    /// Nothing more is acknowledged: everyone who waits is told, and whoever comes.
+    /// Stops the log and fails all pending and future appends.
     fn stop(&mut self, too_few: TooFewDrives, effects: &mut Effects) {
         let error = OpLogError::Stopped { too_few, failed: self.failed.clone() };
-        tracing::error!(%error, "nothing more is written to the operation log");
+        tracing::error!(%error, "the operation log lost its write quorum; repair the drives or free space, then restart the node");
         let waiting = self.under_way.drain(..).flat_map(|group| group.answers);
         let waiting = waiting.chain(self.queue.drain(..).map(|unit| unit.answer));
         effects.answers.extend(waiting.map(|answer| (answer, Err(error.clone()))));
@@ -503,7 +505,7 @@ impl Pipeline {
         self.stopped = Some(error);
     }
 
-    /// Where an entry can be read from the drives.
+    /// Finds the on-disk copies of an entry.
     pub fn locate(&self, index: u64) -> Option<Located> {
         let run = self.contents.find(index)?;
         let stored = self.stored.get(&run.group)?;
@@ -516,7 +518,7 @@ impl Pipeline {
         })
     }
 
-    /// Forgets where groups lie that are not needed any more, and says which segments hold no others.
+    /// Forgets purged groups and returns the segments that may be removed from each drive.
     pub fn reclaim(&mut self) -> Vec<Reclaim> {
         let floor = self.floor_acknowledged;
         self.stored = self.stored.split_off(&floor);
@@ -529,7 +531,6 @@ impl Pipeline {
     }
 }
 
-/// Where an entry lies.
 #[derive(Debug)]
 pub(crate) struct Located {
     pub name: GroupName,

@@ -1,5 +1,5 @@
-//! Reading what was written: from memory, else from the kernel's, else from a drive on a thread that may wait. A drive that
-//! is damaged or does not answer is passed over for the next one that holds the group; nothing is believed unverified.
+//! Reads entries from the entry cache, the page cache or a drive, in that order. Every group is verified, and a corrupt
+//! or unreadable copy is skipped in favor of the next one.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ fn look_up(shared: &Shared, index: u64, end: u64) -> Result<Found, OpLogError> {
     if !cached.is_empty() {
         return Ok(Found::Cached(cached));
     }
-    // What is queued or under way is in memory, so this one was written.
+    // Entries that are not yet durable are always cached, so this one is on disk.
     pipeline.locate(index).map(Found::Stored).ok_or(OpLogError::NotThere { index })
 }
 
@@ -65,7 +65,7 @@ fn cut(group: &StoredGroup, located: &Located, index: u64, end: u64) -> Vec<Byte
     mine.zip(entries).filter(|(at, _)| *at >= index).map(|(_, entry)| entry).collect()
 }
 
-/// A group that a start has kept.
+/// Reads a group that recovery kept.
 pub(crate) async fn read_kept(shared: &Arc<Shared>, name: GroupName) -> Result<StoredGroup, OpLogError> {
     let places = {
         let pipeline = shared.pipeline();
@@ -74,7 +74,7 @@ pub(crate) async fn read_kept(shared: &Arc<Shared>, name: GroupName) -> Result<S
     read_stored(shared, name, &places.unwrap_or_default()).await
 }
 
-/// A group from the first of some places where it is whole.
+/// Reads the first intact copy of a group.
 pub(crate) async fn read_stored(
     shared: &Arc<Shared>,
     name: GroupName,
@@ -87,7 +87,7 @@ pub(crate) async fn read_stored(
         match read_from(shared.shell(), reader, place, name).await {
             Ok(group) => return Ok(group),
             Err(what) => {
-                tracing::warn!(drive = %running.id, %name, what, "a group of the log cannot be read here");
+                tracing::warn!(drive = %running.id, %name, what, "cannot read an operation log group from this drive");
                 detail.push_str(&format!("{}: {what}; ", running.id));
             }
         }

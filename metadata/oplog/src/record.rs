@@ -1,70 +1,61 @@
-//! The records of the one sequence: what Raft and the state machine's keeper ask to have kept. To this crate their
-//! payloads are opaque; only entry indexes mean something here.
+//! The records that Raft and the checkpointer store in the log. This crate interprets only entry indexes; payloads are
+//! opaque.
 
 use bytes::Bytes;
 use minicbor::{Decode, Encode};
 
 use crate::group::{GROUP_BODY_BYTES_MAX, finish128};
 
-/// The most entries of one append.
 pub const APPEND_ENTRIES_MAX: usize = 65_536;
 
-/// The most bytes of a control record's payload (vote, committed, mark, purge). A mark names a set of runs, some 60 bytes
-/// each.
+/// The size limit of a control record's payload (vote, committed, checkpoint or purge). A checkpoint lists the LSM
+/// tree's runs at about 60 bytes each.
 pub const CONTROL_BYTES_MAX: usize = 128 << 10;
 
-/// One thing to keep, in order with all others.
+/// A record of the log. Payloads are limited to [`CONTROL_BYTES_MAX`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LogRecord {
-    /// Entries with consecutive indexes. The first follows the last entry that stands, or begins anew where none does.
+    /// Consecutive entries. They must continue from the last entry, unless the log has never had any.
     Append {
-        /// The index of the first of them.
         first_index: u64,
-        /// Their bytes, at least one entry.
+        /// Must not be empty.
         entries: Vec<Bytes>,
     },
-    /// Entries from this index on are gone.
+    /// Removes the entries from `from_index` on.
     Truncate {
-        /// The first index that is gone.
         from_index: u64,
     },
-    /// The newest vote; replaces the one before.
+    /// The Raft vote. Supersedes the previous one.
     Vote {
-        /// Opaque, at most [`CONTROL_BYTES_MAX`].
         payload: Bytes,
     },
-    /// What is known to be committed; replaces the one before.
+    /// The commit position. Supersedes the previous one.
     Committed {
-        /// Opaque, at most [`CONTROL_BYTES_MAX`].
         payload: Bytes,
     },
-    /// The whole set of runs that are the rows at an index; replaces the one before.
+    /// The complete set of runs that make up the state at some index. Supersedes the previous checkpoint.
     Mark {
-        /// Opaque, at most [`CONTROL_BYTES_MAX`].
         payload: Bytes,
     },
-    /// Entries up to an index are not needed any more; replaces the one before.
+    /// Removes the entries up to and including `up_to_index`. Supersedes the previous purge.
     Purge {
-        /// The last index that is gone.
         up_to_index: u64,
-        /// Opaque, at most [`CONTROL_BYTES_MAX`]: what the caller wants to know about the last entry that is gone.
+        /// The caller's description of the last purged entry.
         payload: Bytes,
     },
 }
 
-/// What a group's head says about one record.
+/// The part of a record that is stored in the group's head.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum RecordHead {
-    /// Entries, whose bytes stand in the group's body.
+    /// The entry data is stored in the group's body.
     #[n(0)]
     Append {
-        /// The index of the first of them.
         #[n(0)]
         first_index: u64,
-        /// How long each is.
         #[n(1)]
         lengths: Vec<u32>,
-        /// 128 bits of blake3 over all their bytes.
+        /// A 128-bit BLAKE3 hash of the concatenated entries.
         #[n(2)]
         #[cbor(with = "minicbor::bytes")]
         hash: [u8; 16],
@@ -72,44 +63,38 @@ pub enum RecordHead {
     /// See [`LogRecord::Truncate`].
     #[n(1)]
     Truncate {
-        /// The first index that is gone.
         #[n(0)]
         from_index: u64,
     },
     /// See [`LogRecord::Vote`].
     #[n(2)]
     Vote {
-        /// Opaque.
         #[n(0)]
         payload: Payload,
     },
     /// See [`LogRecord::Committed`].
     #[n(3)]
     Committed {
-        /// Opaque.
         #[n(0)]
         payload: Payload,
     },
-    /// See [`LogRecord::Mark`].
+    /// See [`LogRecord::Checkpoint`].
     #[n(4)]
     Mark {
-        /// Opaque.
         #[n(0)]
         payload: Payload,
     },
     /// See [`LogRecord::Purge`].
     #[n(5)]
     Purge {
-        /// The last index that is gone.
         #[n(0)]
         up_to_index: u64,
-        /// Opaque.
         #[n(1)]
         payload: Payload,
     },
 }
 
-/// A control record's payload, shared rather than copied.
+/// The payload of a control record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Payload(pub Bytes);
 
@@ -127,32 +112,28 @@ impl<'b, C> Decode<'b, C> for Payload {
     fn decode(d: &mut minicbor::Decoder<'b>, _: &mut C) -> Result<Self, minicbor::decode::Error> {
         let bytes = d.bytes()?;
         if bytes.len() > CONTROL_BYTES_MAX {
-            return Err(minicbor::decode::Error::message("too long a payload"));
+            return Err(minicbor::decode::Error::message("payload too long"));
         }
         Ok(Self(Bytes::copy_from_slice(bytes)))
     }
 }
 
-/// A record that is larger than the log takes: split it, or send less.
+/// A record exceeds a size limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{what}: {found}, the log takes {max}")]
+#[error("{what} is {found}, which exceeds the operation log's limit of {max}")]
 pub struct TooLarge {
-    /// What is too large.
     pub what: &'static str,
-    /// How large it is.
     pub found: u64,
-    /// How large it may be.
     pub max: u64,
 }
 
 impl LogRecord {
-    /// What goes into a group's head for this record, and the bytes that go into its body. This hashes the entries, the
-    /// one time that it is done.
+    /// Splits the record into its head and body parts, and hashes the entries.
     pub fn split(self) -> Result<(RecordHead, Vec<Bytes>), TooLarge> {
         let bounded = |payload: Bytes| {
             let found = payload.len();
             let too_large =
-                TooLarge { what: "bytes of a control record", found: found as u64, max: CONTROL_BYTES_MAX as u64 };
+                TooLarge { what: "control record size", found: found as u64, max: CONTROL_BYTES_MAX as u64 };
             if found > CONTROL_BYTES_MAX { Err(too_large) } else { Ok(Payload(payload)) }
         };
         let head = match self {
@@ -168,27 +149,27 @@ impl LogRecord {
 }
 
 fn split_append(first_index: u64, entries: Vec<Bytes>) -> Result<(RecordHead, Vec<Bytes>), TooLarge> {
-    assert!(!entries.is_empty(), "an append brings at least one entry");
+    assert!(!entries.is_empty(), "an append must contain at least one entry");
     if entries.len() > APPEND_ENTRIES_MAX {
         let found = entries.len() as u64;
-        return Err(TooLarge { what: "entries of one append", found, max: APPEND_ENTRIES_MAX as u64 });
+        return Err(TooLarge { what: "append entry count", found, max: APPEND_ENTRIES_MAX as u64 });
     }
     let bytes: u64 = entries.iter().map(|entry| entry.len() as u64).sum();
     if bytes > GROUP_BODY_BYTES_MAX as u64 {
-        return Err(TooLarge { what: "bytes of one append", found: bytes, max: GROUP_BODY_BYTES_MAX as u64 });
+        return Err(TooLarge { what: "append size", found: bytes, max: GROUP_BODY_BYTES_MAX as u64 });
     }
     let mut hasher = blake3::Hasher::new();
     let mut lengths = Vec::with_capacity(entries.len());
     for entry in &entries {
         hasher.update(entry);
-        lengths.push(u32::try_from(entry.len()).expect("below the bound of the whole append"));
+        lengths.push(u32::try_from(entry.len()).expect("the total size was checked"));
     }
     let head = RecordHead::Append { first_index, lengths, hash: finish128(&hasher) };
     Ok((head, entries))
 }
 
 impl RecordHead {
-    /// How many bytes of the group's body are this record's.
+    /// The length of this record's part of the group's body.
     pub fn body_bytes(&self) -> u64 {
         match self {
             Self::Append { lengths, .. } => lengths.iter().map(|&length| u64::from(length)).sum(),
@@ -196,7 +177,7 @@ impl RecordHead {
         }
     }
 
-    /// No less than the bytes that it takes in a group's head.
+    /// An upper bound on the encoded size of this head.
     pub fn head_bytes_max(&self) -> usize {
         const FRAME: usize = 64;
         FRAME
@@ -210,7 +191,7 @@ impl RecordHead {
             }
     }
 
-    /// Whether these bytes are the ones that it was made for.
+    /// Checks the record's part of the body against its length and hash.
     pub fn verify(&self, body: &[u8]) -> bool {
         match self {
             Self::Append { hash, .. } => self.body_bytes() == body.len() as u64 && crate::group::hash128(body) == *hash,
@@ -218,7 +199,7 @@ impl RecordHead {
         }
     }
 
-    /// The record again, from its head and its part of a verified body.
+    /// The inverse of [`LogRecord::split`]. `body` must have been verified.
     pub fn join(&self, body: &Bytes) -> LogRecord {
         match self {
             Self::Append { first_index, .. } => {
@@ -234,10 +215,10 @@ impl RecordHead {
         }
     }
 
-    /// The entries of an append, cut out of its part of a verified body; none for other records.
+    /// Splits the verified body of an append into entries. Returns nothing for other records.
     pub fn entries(&self, body: &Bytes) -> Vec<Bytes> {
         let Self::Append { lengths, .. } = self else { return Vec::new() };
-        assert_eq!(self.body_bytes(), body.len() as u64, "a body is verified before it is cut");
+        assert_eq!(self.body_bytes(), body.len() as u64, "the body was verified");
         let mut at = 0;
         let mut entries = Vec::with_capacity(lengths.len());
         for &length in lengths {

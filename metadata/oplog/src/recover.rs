@@ -1,17 +1,19 @@
-//! The recovery decision: from what was found on the drives that are here to what is kept, what is copied, and the epoch
-//! that goes on, or to the reason why not. Pure: it reads nothing and changes nothing, so a refusal leaves no trace.
+//! The recovery decision. From the scans of the available drives, it determines which groups to keep and copy and what
+//! the next epoch is, or why the log cannot be opened. It is a pure function, so a rejection modifies nothing.
 //!
 //! ```text
-//! findings -> newest epoch (lineage) -> enough drives? -> groups that count -> durable end -> first gap
-//!                                                                    |
-//!                      CoveredReadOnly <- enough to acknowledge? <---+--> copies until each lies on r drives
-//!                                                          then the new epoch (joining drives first), then its groups
+//! scans -> newest epoch (lineage) -> enough drives? -> valid groups -> durable end -> first gap
+//!                                                            |
+//!                          ReadOnly <- write quorum? <-------+--> copy until each group is on r drives, then write
+//!                                                                 the new epoch (joining drives first), then groups
 //! ```
 //!
-//! Why every acknowledged group is found: it lies on r drives of a roster of N, a start needs N - (r - 1) of them, and
-//! r + N - (r - 1) > N. Why no two halves both go on: a start needs that many, and r to write its epoch to; two disjoint
-//! halves cannot both have the larger of the two. When the roster changes, the new epoch is synced on r drives of the old
-//! roster too, so whoever starts from the old one meets it.
+//! Every acknowledged group is found: it is on r of the N drives in the drive set, recovery requires N - (r - 1) of
+//! them, and r + N - (r - 1) > N.
+//!
+//! Split brain is impossible: recovery requires N - (r - 1) drives to read and r to write the epoch, and two disjoint
+//! subsets cannot both have the larger of these numbers. When the drive set changes, the new epoch is also synced on r
+//! drives of the old set, so any recovery from the old set finds it.
 
 mod groups;
 mod succession;
@@ -29,114 +31,106 @@ use crate::lineage;
 use crate::refusal::Refusal;
 use crate::roster::Quorum;
 
-/// What people and the log have said about drives that may not be here.
+/// Decisions about missing drives, made by an operator or recorded in the log.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Orders {
-    /// The log has declared them lost or removed: they leave the roster, and what they held is copied first.
+    /// Drives that the log has declared lost or removed. They leave the drive set after their groups are copied.
     pub replaced: BTreeSet<DriveId>,
-    /// An operator's word that these never come back. They leave the roster, and the others may go on although fewer of
-    /// the old roster live than it has copies.
+    /// Drives that an operator has declared permanently lost. They leave the drive set, and recovery may proceed even
+    /// if the rest of the old set is smaller than its write quorum.
     pub given_up: BTreeSet<DriveId>,
-    /// An operator accepts that what only the drives given up held is gone.
+    /// The operator accepts the loss of groups that were only on the `declared_lost` drives.
     pub accept_loss: bool,
-    /// Ends of histories that an operator gives up, where there are two. Taken only together with `accept_loss`.
+    /// The last epochs of divergent histories that the operator discards. Requires `accept_loss`.
     pub abandoned: BTreeSet<EpochId>,
 }
 
-/// What the decision needs to know besides the drives.
+/// The inputs of the decision other than the drive scans.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Setting {
-    /// Whose log is looked for.
     pub identity: LogIdentity,
-    /// Whether the drives say that this log was formed. If they do and none carries it, it is lost and must not be begun
-    /// again; if they do not, nothing or a cut-short formation is found, and it is begun. To be said once the first
-    /// start has gone through, before the log is used; until then every start is given all the drives there are, since
-    /// two formations on different drives would not know of each other.
+    /// Whether the drives record that this log was initialized. If so and no drive contains it, the log is lost and
+    /// must not be recreated. If not, a new log is created.
+    ///
+    /// The caller must set this after the first successful open and before using the log. Until then it must pass all
+    /// drives to every open, because logs initialized on disjoint drives could not detect each other.
     pub formed: bool,
-    /// Drives that were given and fail. They count as missing, and among the drives that copies are reckoned by: a failure
-    /// never lowers the copies.
+    /// Drives that failed. They are treated as missing, but still count toward the number of drives that determines the
+    /// number of copies, so a failure never lowers it.
     pub failing: BTreeSet<DriveId>,
-    /// What [`crate::roster::copies_wanted`] says. Where fewer drives are registered, that many copies are made.
+    /// See [`crate::copies_wanted`]. It is capped at the number of registered drives.
     pub copies_wanted: u8,
-    /// The name of the new epoch: random.
+    /// A random id for the new epoch.
     pub new_epoch: EpochId,
-    /// What people and the log have said.
     pub orders: Orders,
 }
 
-/// A group that stays, and the drives (positions among the findings) that hold it undamaged.
+/// A group that recovery keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeptGroup {
-    /// Its name.
     pub name: GroupName,
-    /// Where it can be read.
+    /// The drives with an intact copy, as positions in the scans.
     pub holders: DriveSet,
 }
 
-/// A group that must be copied unchanged, and synced, before the new epoch is written anywhere.
+/// A copy that must be synced before the new epoch is written to any drive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupCopy {
-    /// Its name.
     pub name: GroupName,
-    /// Where it can be read.
+    /// The drives with an intact copy.
     pub from: DriveSet,
-    /// Where it must go: a position among the findings.
+    /// The target drive, as a position in the scans.
     pub to: usize,
 }
 
-/// What counts of what was found: consecutive groups.
+/// The consecutive groups that recovery keeps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Kept {
-    /// The first group that is needed. Some below it may still lie about.
+    /// The first group that has not been purged. Earlier ones may still exist on disk.
     pub floor: GroupNumber,
-    /// The last one. Everything above it is void.
+    /// All later groups are void.
     pub last: GroupNumber,
-    /// Those from the floor to the last, in order.
+    /// The groups from `floor` to `last`, in order.
     pub groups: Vec<KeptGroup>,
 }
 
-/// How to go on: first the copies, then the epoch on all its quorums, then its first group.
+/// The steps to open the log: make the copies, write the epoch to all its quorums, then write its first group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StartPlan {
-    /// The epoch that it goes on from.
+    /// The epoch that the new one continues.
     pub base: Option<EpochId>,
-    /// What counts of what was found.
     pub kept: Kept,
-    /// What to copy.
     pub copies: Vec<GroupCopy>,
-    /// Members of the roster that carry no record of this log yet (positions among the findings). All of them sync the
-    /// new epoch's before any other drive does; one that cannot is left out, by another plan. So a member without any
-    /// record has forgotten what it held, and is not believed when it holds nothing.
+    /// Members of the drive set that have no record of this log yet, as positions in the scans. All of them must sync
+    /// the new epoch before any other drive does; if one fails, a new plan excludes it. Consequently a blank member is
+    /// known to have lost its data, and the absence of a group on it proves nothing.
     pub joining: DriveSet,
-    /// The new epoch. Its witnesses and its own quorum must have synced it before any group is written under it.
+    /// The new epoch. Its own quorum and its prior quorums must sync it before any group is written in it.
     pub epoch: EpochRecord,
 }
 
-/// What can be read where nothing can be acknowledged.
+/// A log that can be read but has no write quorum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Covered {
-    /// The epoch whose log it is.
     pub base: EpochRecord,
-    /// What counts of what was found.
     pub kept: Kept,
-    /// The quorum that too few drives are here for.
+    /// The quorum that cannot be reached.
     pub short_of: Quorum,
-    /// Its drives that are not here.
+    /// The unavailable drives of that quorum.
     pub missing: Vec<DriveId>,
 }
 
-/// What to do with what was found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// Go on, by this plan.
+    /// Open the log for writing.
     Start(Box<StartPlan>),
-    /// Everything acknowledged is here, but fewer drives than an acknowledgement needs: read it, write nothing.
+    /// All acknowledged groups are available, but there is no write quorum.
     CoveredReadOnly(Box<Covered>),
-    /// Do not start, and change nothing.
+    /// Do not open the log or modify any drive.
     Refuse(Refusal),
 }
 
-/// Decides. The findings of other nodes' drives are passed over; positions in the answer are those in `found`.
+/// Decides how to recover. Drives that contain another log are ignored. Positions in the result refer to `found`.
 pub fn decide(found: &[DriveFinding], setting: &Setting) -> Decision {
     match weigh(found, setting) {
         Ok(decision) => decision,
@@ -150,7 +144,7 @@ fn weigh(found: &[DriveFinding], setting: &Setting) -> Result<Decision, Refusal>
     }
     let foreign = |finding: &DriveFinding| finding.is_foreign(&setting.identity);
     let usable: DriveSet = (0..found.len()).filter(|&position| !foreign(&found[position])).collect();
-    // A foreign drive keeps its position and loses its content, so that positions stay those of the caller.
+    // Replace foreign drives with empty scans, so that positions still match the caller's.
     let own = if usable.len() == found.len() {
         Cow::Borrowed(found)
     } else {
@@ -164,7 +158,7 @@ fn weigh(found: &[DriveFinding], setting: &Setting) -> Result<Decision, Refusal>
         return Err(Refusal::SameDriveTwice { drive: twice });
     }
     let orders = &setting.orders;
-    assert!(orders.abandoned.is_empty() || orders.accept_loss, "only who accepts a loss can give a history up");
+    assert!(orders.abandoned.is_empty() || orders.accept_loss, "abandoning a history requires accept_loss");
 
     let lineage = lineage::choose(&own, setting.formed, orders)?;
     let Some(base) = &lineage.base else {

@@ -1,4 +1,4 @@
-//! What a start found: the report, what the records amount to, and the records themselves, in order.
+//! The result of opening the log: a report, the recovered state and an iterator over the kept records.
 
 use std::collections::VecDeque;
 
@@ -13,22 +13,22 @@ use crate::record::LogRecord;
 use crate::recover::{Kept, KeptGroup};
 use crate::start::Started;
 
-/// What a start did, for people and for the one who keeps the log.
+/// A summary of recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StartReport {
-    /// The epoch that goes on; where the log can only be read, the one that was found.
+    /// The new epoch, or the existing one if the log is read-only.
     pub epoch: EpochRecord,
-    /// Whether nothing can be acknowledged, because too few drives are here.
+    /// Whether the log was opened without a write quorum.
     pub read_only: bool,
-    /// The drives of the roster that are not here or fail.
+    /// Members of the drive set that are unavailable or have failed.
     pub missing: Vec<DriveId>,
-    /// Drives that carry another cluster's, node's or voter's log. They were left alone.
+    /// Drives that contain the log of another cluster, node or voter. They were not modified.
     pub foreign: Vec<DriveId>,
-    /// The first group that is needed.
+    /// The first group that has not been purged.
     pub floor: GroupNumber,
     /// The last group that was kept.
     pub last: GroupNumber,
-    /// How many groups had to be copied to another drive.
+    /// The number of group copies made during recovery.
     pub copied: usize,
 }
 
@@ -47,29 +47,25 @@ impl StartReport {
     }
 }
 
-/// What the log held when it was opened.
+/// The state of the log when it was opened.
 #[derive(Debug)]
 pub struct Recovered {
     log: OpLog,
     groups: std::vec::IntoIter<KeptGroup>,
     records: VecDeque<LogRecord>,
-    /// What the start did.
     pub report: StartReport,
-    /// Drives that were handed in and fail.
+    /// Drives that failed during recovery.
     pub failed: Vec<DriveFailure>,
-    /// The first entry that stands.
+    /// The first live entry.
     pub first_index: Option<u64>,
-    /// The last entry that stands. Read it by [`OpLog::read`].
+    /// The last live entry. Use [`OpLog::read`] to read entries.
     pub last_index: Option<u64>,
-    /// The index that the next append must begin with; `None` where any will do.
+    /// The index at which the next append must start, or `None` if any index is allowed.
     pub next_index: Option<u64>,
-    /// The last index that was purged, and what was said about it.
+    /// The index and payload of the latest purge.
     pub purged: Option<(u64, Bytes)>,
-    /// The newest vote.
     pub vote: Option<Bytes>,
-    /// What was last known to be committed.
     pub committed: Option<Bytes>,
-    /// The newest mark.
     pub mark: Option<Bytes>,
 }
 
@@ -95,10 +91,10 @@ impl Recovered {
         recovered
     }
 
-    /// The next record that was kept, in the order in which they were written: also those whose entries were truncated,
-    /// overwritten or purged since, as far as their group is still needed. To be read before the log is purged.
+    /// Returns the next kept record in write order, including appends that were later truncated or purged if their
+    /// group is still needed. Must be called before the log is purged.
     ///
-    /// Fails with [`OpLogError::Unreadable`]: then stop, or get the group from a peer. It is never passed over.
+    /// An unreadable group is never skipped; it causes [`OpLogError::Unreadable`].
     pub async fn next(&mut self) -> Result<Option<LogRecord>, OpLogError> {
         loop {
             if let Some(record) = self.records.pop_front() {

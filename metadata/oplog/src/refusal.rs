@@ -1,5 +1,4 @@
-//! Why the log does not start. Each reason names the drives, so that a person knows what to plug in; nothing has been
-//! changed on any of them.
+//! The reasons why recovery refuses to open the log. Each names the drives involved. No drive has been modified.
 
 use core::fmt;
 
@@ -7,120 +6,105 @@ use cairn_core::{DriveId, EpochId};
 
 use crate::group::{GroupName, GroupNumber};
 
-/// Why the log does not start.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// No drive was handed in that could carry the log: bring one.
-    #[error("there is no drive that the operation log could lie on")]
+    #[error("no drive is available for the operation log")]
     NoDrives,
-    /// More drives than a start weighs: hand in those of the roster and some spare ones.
-    #[error("{found} drives were handed in, a start weighs at most {max}")]
+    /// The caller should pass only the drive set and a few spare drives.
+    #[error("{found} drives were given to the operation log, but at most {max} are supported")]
     TooManyDrives {
-        /// How many were handed in.
         found: usize,
-        /// How many may be.
         max: usize,
     },
-    /// The same drive twice: an error of the caller's, or a drive copied whole.
-    #[error("drive {drive} was found twice: one of the two directories is a copy of the other")]
+    /// A bug in the caller, or a drive was cloned.
+    #[error("drive {drive} was found twice: one directory is a copy of the other; remove one from the configuration")]
     SameDriveTwice {
-        /// The drive.
         drive: DriveId,
     },
-    /// The drives say that this log was formed, but none of those here knows it: bring the drives that carry it.
-    #[error("the operation log was formed, but none of the drives here carries it: {}", Names(drives))]
+    /// The log must not be recreated.
+    #[error("the operation log was initialized, but none of the available drives contains it: {}; reattach the \
+     drives that do", DriveList(drives))]
     LogLost {
-        /// The drives that are here.
         drives: Vec<DriveId>,
     },
-    /// Acknowledged groups may lie on the missing drives alone: bring some of them back.
+    /// Acknowledged groups may exist only on the missing drives.
     #[error(
-        "epoch {epoch} of the operation log needs more of its drives: missing are {}, and at most {missing_max} may be",
-        Names(missing)
+        "epoch {epoch} of the operation log needs more of its drives: missing are {}, and at most \
+         {missing_max} may be missing; reattach them",
+        DriveList(missing)
     )]
     TooManyMissing {
-        /// The epoch.
         epoch: EpochId,
-        /// Its drives that are not here, or have lost what they held.
+        /// Drives that are unavailable or have lost data.
         missing: Vec<DriveId>,
-        /// How many of them may be missing.
         missing_max: usize,
     },
-    /// A first start needs the drives that it was given: two logs formed on different drives would not know of each other.
-    /// Bring the failing ones back, or give the log others.
-    #[error("the operation log is not formed while drives fail: {}, and at most {missing_max} may", Names(missing))]
+    /// Initialization needs the drives that it was given, because logs initialized on disjoint drives could not detect
+    /// each other.
+    #[error("cannot initialize the operation log: drives {} have failed, and at most {missing_max} may; repair or \
+     replace them", DriveList(missing))]
     NotFormed {
-        /// The drives that fail.
         missing: Vec<DriveId>,
-        /// How many of them may.
         missing_max: usize,
     },
-    /// Starts were cut short on more different rosters than one epoch can answer for: an operator takes the log's
-    /// directories of drives away that hold none but such attempts.
-    #[error("{found} starts of the operation log were cut short on different rosters, at most {max} can be made good")]
+    /// An operator must remove the log directories that contain only incomplete attempts.
+    #[error("{found} startups of the operation log were interrupted on different drive sets, but at most {max} can \
+     be recovered")]
     TooManyAttempts {
-        /// How many rosters.
         found: usize,
-        /// How many there may be.
         max: usize,
     },
-    /// The log went on twice from one point. An operator decides which of the two is given up.
-    #[error("the operation log has {} histories, and only an operator can say which one stands: {}", epochs.len(), Histories(epochs))]
+    /// The log has diverged.
+    #[error("the operation log has {} divergent histories, and an operator must choose which to keep: {}", epochs.len(), Histories(epochs))]
     TwoHistories {
-        /// The end of each history, and the drives that carry it.
+        /// The last epoch of each history, and the drives that store it.
         epochs: Vec<(EpochId, Vec<DriveId>)>,
     },
-    /// Groups of an epoch that no record found here knows. Take the drives' log directories away by hand if it is stale.
-    #[error("groups of epoch {epoch} lie on {}, and no record of that epoch is left", Names(drives))]
+    /// If these drives are stale, an operator must remove their log directories.
+    #[error("drives {} contain operation log groups of epoch {epoch}, but no record of that epoch exists", DriveList(drives))]
     UnknownEpoch {
-        /// The epoch.
         epoch: EpochId,
-        /// The drives with its groups.
         drives: Vec<DriveId>,
     },
-    /// Two drives hold different bytes under one name. That cannot happen by a crash; one of the drives lies.
-    #[error("{what} differs between drives: {}", Names(drives))]
+    /// Two drives store different content under the same name. A crash cannot cause this; one of the drives is faulty.
+    #[error("{what} differs between drives: {}", DriveList(drives))]
     Conflict {
-        /// The name of what differs.
         what: String,
-        /// The drives that hold it.
         drives: Vec<DriveId>,
     },
-    /// A group that had been acknowledged is nowhere: bring a drive that holds it.
+    /// An acknowledged group has no intact copy on the available drives.
     #[error(
-        "group {number} of the operation log is missing, although everything up to {durable} was acknowledged; drives not here: {}; drives where it is damaged: {}",
-        Names(missing),
-        Names(damaged)
+        "group {number} of the operation log is missing, although all groups up to {durable} were \
+         acknowledged; unavailable drives: {}; drives with a corrupt copy: {}",
+        DriveList(missing),
+        DriveList(damaged)
     )]
     Hole {
-        /// The missing group.
         number: GroupNumber,
-        /// The durable end that some group names.
+        /// The highest recorded durable end.
         durable: GroupNumber,
-        /// Drives of the roster that are not here.
+        /// Unavailable members of the drive set.
         missing: Vec<DriveId>,
-        /// Drives that once held it.
+        /// Drives with a corrupt copy.
         damaged: Vec<DriveId>,
     },
-    /// A group that may have been acknowledged is damaged wherever it was found: bring another drive that holds it.
+    /// A group that may have been acknowledged has only corrupt copies on the available drives.
     #[error(
-        "{name} may have been acknowledged and is damaged on {}; drives not here: {}",
-        Names(damaged),
-        Names(missing)
+        "operation log group {name} may have been acknowledged but is corrupt on {}; unavailable drives: {}",
+        DriveList(damaged),
+        DriveList(missing)
     )]
     Damaged {
-        /// The group.
         name: GroupName,
-        /// The drives that hold it damaged.
         damaged: Vec<DriveId>,
-        /// Drives of the roster that are not here.
+        /// Unavailable members of the drive set.
         missing: Vec<DriveId>,
     },
 }
 
-struct Names<'a>(&'a [DriveId]);
+struct DriveList<'a>(&'a [DriveId]);
 
-impl fmt::Display for Names<'_> {
+impl fmt::Display for DriveList<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0.is_empty() {
             return f.write_str("none");
@@ -143,7 +127,7 @@ impl fmt::Display for Histories<'_> {
             if position > 0 {
                 f.write_str("; ")?;
             }
-            write!(f, "epoch {epoch} on {}", Names(drives))?;
+            write!(f, "epoch {epoch} on {}", DriveList(drives))?;
         }
         Ok(())
     }

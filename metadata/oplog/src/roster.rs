@@ -1,5 +1,4 @@
-//! How many copies, and on which drives: the arithmetic behind "every acknowledged group is found, and no two halves can
-//! both go on".
+//! Quorum arithmetic: the number of copies, and the choice of the drive set.
 
 use std::collections::BTreeSet;
 
@@ -8,27 +7,27 @@ use minicbor::{Decode, Encode};
 
 use crate::epoch::ROSTER_MAX;
 
-/// How many copies a group needs so that the metadata outlives as many drives as the data does: `floor(m / (f + 1)) + 1`.
+/// The number of copies that lets the metadata survive as many drive failures as the data: `floor(m / (f + 1)) + 1`.
 ///
-/// `parity` is the largest m of any profile in use, `voters_may_fail` is how many voters may be lost with a majority left
-/// (0 for one voter, 1 for three). Losing m drives can empty at most f + 1 voters' logs only if one of them loses more
-/// than m / (f + 1) drives. At least 2 where the node has two drives, so that one bad block never stops a lone voter.
+/// `parity` (m) is the largest parity count of any profile in use. `voters_may_fail` (f) is the number of voters that
+/// can be lost while keeping a majority: 0 of one, 1 of three. To destroy the logs of f + 1 voters, m failures must
+/// destroy one of them with at most m / (f + 1) failures. A node with two or more drives keeps at least two copies, so
+/// that one bad block cannot stop a single voter.
 pub fn copies_wanted(parity: u8, voters_may_fail: u8, drives_of_node: usize) -> u8 {
     let formula = u16::from(parity) / (u16::from(voters_may_fail) + 1) + 1;
     let least = if drives_of_node >= 2 { 2 } else { 1 };
     u8::try_from(formula.max(least)).unwrap_or(u8::MAX)
 }
 
-/// Some drives, and how many of them must have synced a thing before it counts.
+/// A drive set, and how many of its drives must sync a write.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Quorum {
-    /// The epoch whose roster it is.
     #[n(0)]
     pub epoch: EpochId,
-    /// How many copies: at least 1, at most the length of the roster.
+    /// At least 1 and at most the size of the drive set.
     #[n(1)]
     pub copies: u8,
-    /// The drives, ascending, none twice.
+    /// Sorted, without duplicates.
     #[n(2)]
     pub roster: Vec<DriveId>,
 }
@@ -36,45 +35,42 @@ pub struct Quorum {
 impl Quorum {
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         if self.roster.len() > ROSTER_MAX {
-            return Err("too long a roster");
+            return Err("the drive set is too large");
         }
         if !self.roster.is_sorted_by(|a, b| a < b) {
-            return Err("a roster out of order");
+            return Err("the drive set is not sorted");
         }
         if self.copies == 0 || self.copies_len() > self.roster.len() {
-            return Err("copies that its roster cannot hold");
+            return Err("the number of copies does not fit the drive set");
         }
         Ok(())
     }
 
-    /// The copies, as a length.
     pub fn copies_len(&self) -> usize {
         usize::from(self.copies)
     }
 
-    /// Whether a drive takes part.
     pub fn contains(&self, drive: DriveId) -> bool {
         self.roster.binary_search(&drive).is_ok()
     }
 
-    /// How many of its drives satisfy a condition.
     pub fn count(&self, satisfies: impl Fn(DriveId) -> bool) -> usize {
         self.roster.iter().filter(|&&drive| satisfies(drive)).count()
     }
 
-    /// Whether as many of its drives as it asks for satisfy a condition.
+    /// Whether at least `copies` of the drives satisfy the predicate.
     pub fn holds(&self, satisfies: impl Fn(DriveId) -> bool) -> bool {
         self.count(satisfies) >= self.copies_len()
     }
 
-    /// Whether everything that lies on enough drives of an older roster lies on enough of this one: nobody left, and no more
-    /// copies are asked for.
+    /// Whether everything that satisfied `older` also satisfies this quorum: no drive was removed, and the number of
+    /// copies did not grow.
     pub fn inherits(&self, older: &Self) -> bool {
         self.copies <= older.copies && older.roster.iter().all(|&drive| self.contains(drive))
     }
 
-    /// What is left to ask for when an operator has said that some of its drives never come back: the others, and no
-    /// more of them than there are. `None` when none is left to ask.
+    /// The quorum without the drives that an operator declared lost, with `copies` capped at the number that remain.
+    /// Returns `None` if none remain.
     pub fn without(&self, given_up: &BTreeSet<DriveId>) -> Option<Self> {
         let roster: Vec<_> = self.roster.iter().copied().filter(|drive| !given_up.contains(drive)).collect();
         let copies = u8::try_from(roster.len()).unwrap_or(u8::MAX).min(self.copies);
@@ -82,23 +78,23 @@ impl Quorum {
     }
 }
 
-/// Who may be in the next roster.
 #[derive(Debug, Clone, Copy)]
 pub struct Choice<'a> {
-    /// Drives that are here and well, in the order in which they are taken in.
+    /// Healthy drives, in order of preference.
     pub living: &'a [DriveId],
-    /// Drives that are here and fail: they count among those that copies are reckoned by.
+    /// Failed drives. They still count toward the number of drives that caps `copies`.
     pub failing: &'a BTreeSet<DriveId>,
-    /// Drives that never come back, or must not.
+    /// Drives that must not be in the next drive set.
     pub leaving: &'a BTreeSet<DriveId>,
-    /// What [`copies_wanted`] says.
+    /// See [`copies_wanted`].
     pub copies_wanted: u8,
 }
 
 impl Choice<'_> {
-    /// The quorum of an epoch behind another one. Who was in stays in, here or not, unless it leaves: a drive that merely is
-    /// away comes back with groups that count. Others fill up to twice the copies, so that a failing drive has a successor.
-    /// `None` where there is no drive at all.
+    /// Computes the quorum of the epoch after `base`, or `None` if there are no drives.
+    ///
+    /// Existing members stay unless they are leaving, because an unavailable drive may return with valid groups. New
+    /// drives are added up to twice the number of copies, so that there are spares.
     pub fn quorum(&self, base: Option<&Quorum>, epoch: EpochId) -> Option<Quorum> {
         let mut roster: BTreeSet<DriveId> = base.into_iter().flat_map(|base| base.roster.iter().copied()).collect();
         roster.retain(|drive| !self.leaving.contains(drive));
@@ -106,8 +102,8 @@ impl Choice<'_> {
         let registered = roster.iter().copied().chain(living()).chain(self.failing.difference(self.leaving).copied());
         let registered = registered.collect::<BTreeSet<_>>().len();
         let copies = usize::from(self.copies_wanted.max(1)).min(registered);
-        // More copies than there were take effect once as many drives are here: one that is away must not stop a log that could
-        // go on as it was.
+        // Raise the number of copies only when enough drives are available, so that an unavailable drive does not stop
+        // a log that could continue unchanged.
         let copies = match base {
             Some(base) if copies > base.copies_len() => copies.min(living().count()).max(base.copies_len()),
             _ => copies,
@@ -118,7 +114,7 @@ impl Choice<'_> {
             }
             roster.insert(drive);
         }
-        let copies = u8::try_from(copies).expect("no more than wanted, which is a byte");
+        let copies = u8::try_from(copies).expect("copies is at most copies_wanted, a u8");
         (copies > 0).then(|| Quorum { epoch, copies, roster: roster.into_iter().collect() })
     }
 }
@@ -128,19 +124,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copies_follow_parity_and_voters() {
+    fn copies_depend_on_parity_and_voter_count() {
         assert_eq!(copies_wanted(2, 0, 6), 3, "three of six drives on one machine");
         assert_eq!(copies_wanted(2, 1, 6), 2, "two each for three voters and m = 2");
         assert_eq!(copies_wanted(0, 0, 1), 1);
-        assert_eq!(copies_wanted(0, 0, 2), 2, "a second drive is never left idle");
+        assert_eq!(copies_wanted(0, 0, 2), 2, "a second drive is always used");
         assert_eq!(copies_wanted(1, 2, 5), 2);
         assert_eq!(copies_wanted(4, 0, 12), 5);
         assert_eq!(copies_wanted(255, 0, 12), 255);
     }
 
-    /// Whatever the sizes: two disjoint sets of drives cannot both have enough for a start and for an epoch.
+    /// Two disjoint subsets cannot both have enough drives to recover and write an epoch.
     #[test]
-    fn no_two_halves_have_enough() {
+    fn recovery_quorums_intersect() {
         for drives in 1..=32_usize {
             for copies in 1..=drives {
                 let needed = (drives - copies + 1).max(copies);
@@ -151,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn giving_drives_up_asks_for_the_others() {
+    fn quorum_shrinks_when_drives_are_declared_lost() {
         let drives = |ids: &[u64]| ids.iter().map(|&id| DriveId(id)).collect::<Vec<_>>();
         let quorum = Quorum { epoch: EpochId(1), copies: 2, roster: drives(&[1, 2, 3]) };
         quorum.check().unwrap();

@@ -1,19 +1,18 @@
-//! Which segments of a drive's journal are still needed. Purging removes whole segments: those whose groups are all below
+//! Tracks which segments of a drive's journal are still needed. A segment can be removed when all its groups are below
 //! the floor.
 
 use std::collections::BTreeMap;
 
 use crate::group::GroupNumber;
 
-/// What is known of a drive's segments: which may be removed.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SegmentUse {
-    /// For each segment the highest of its groups that counts.
+    /// The highest valid group in each segment.
     pub highest: BTreeMap<u32, GroupNumber>,
-    /// The last segment that something was reported from. Reports come in order, so everything in the segments before it
-    /// is known.
+    /// The newest segment with a completed write. Writes complete in order, so the contents of all earlier segments are
+    /// known.
     pub newest: u32,
-    /// Where the epoch's record lies; none where the drive has not taken it.
+    /// The segment that contains the current epoch record, if the drive has it.
     pub epoch: Option<u32>,
 }
 
@@ -24,20 +23,20 @@ impl SegmentUse {
         *highest = number.max(*highest);
     }
 
-    /// The newest epoch's record lies in a segment from now on.
+    /// Records the segment that now contains the current epoch record.
     pub fn took_epoch(&mut self, segment: u32) {
         self.newest = self.newest.max(segment);
         self.epoch = Some(segment);
     }
 
-    /// What may go once everything below a floor is not needed; none on a drive that has not taken the epoch.
+    /// Computes what may be removed for `floor`. Returns `None` if the drive does not have the current epoch record.
     pub fn reclaim(&self, drive: usize, floor: GroupNumber) -> Option<Reclaim> {
         let needed = self.highest.iter().filter(|(_, highest)| **highest >= floor).map(|(segment, _)| *segment);
         self.epoch.map(|epoch_segment| Reclaim { drive, below: self.newest, needed: needed.collect(), epoch_segment })
     }
 }
 
-/// A drive's segments that may go: those below a bound that are not needed.
+/// The segments before `below` that are not in `needed` may be removed.
 #[derive(Debug)]
 pub(crate) struct Reclaim {
     pub drive: usize,
@@ -51,13 +50,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_segment_that_is_not_reported_on_yet_is_never_removed() {
+    fn segment_without_completed_writes_is_not_removed() {
         let mut segments = SegmentUse { epoch: Some(1), ..SegmentUse::default() };
         segments.note(1, GroupNumber(4));
         segments.note(1, GroupNumber(3));
         segments.note(2, GroupNumber(9));
         let reclaim = segments.reclaim(0, GroupNumber(5)).unwrap();
-        assert_eq!((reclaim.below, reclaim.needed), (2, vec![2]), "segment 3 may already be written to");
+        assert_eq!((reclaim.below, reclaim.needed), (2, vec![2]), "segment 3 may have writes in flight");
         assert_eq!(segments.reclaim(0, GroupNumber(4)).unwrap().needed, [1, 2]);
         assert!(SegmentUse::default().reclaim(0, GroupNumber(4)).is_none());
     }

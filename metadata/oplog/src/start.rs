@@ -1,13 +1,14 @@
-//! Carries the recovery decision out. What must be durable before what:
+//! Executes the recovery plan. Each step on the left requires the condition on the right to be durable first:
 //!
 //! ```text
-//! the new epoch, anywhere     needs  everything kept on r drives of its roster
-//! it on an old drive          needs  it on every drive that joins
-//! its first group             needs  it on r drives of each old roster that counts, and of its own
-//! the log is open             needs  its first group on r drives: then no later start can miss the epoch
+//! write the epoch to any drive   every kept group is on r drives of the new drive set
+//! write it to an old drive       it is on every joining drive
+//! write its first group          it is on r drives of its own quorum and of each prior quorum
+//! open the log                   its first group is on r drives, so that every later recovery finds the epoch
 //! ```
-//! A drive that fails on the way is left out, and the decision is made again without it: with what was copied so far, and
-//! with whatever attempt now lies about. All calls block.
+//!
+//! If a drive fails, it is excluded and the decision is made again, taking into account the copies and epoch records
+//! written so far. All functions block.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,17 +25,17 @@ use crate::group::{GroupDigest, GroupHead, GroupName, StoredName};
 use crate::options::{LogDrive, Options};
 use crate::recover::{Decision, GroupCopy, Kept, Setting, StartPlan, decide};
 
-/// How many bytes of copies are written to a drive at once.
+/// The most bytes of copied groups in one write.
 const COPY_BYTES_MAX: usize = 8 << 20;
 
-/// A log that has started, or can be read.
+/// A recovered log, writable or read-only.
 #[derive(Debug)]
 pub(crate) struct Started {
     pub drives: Vec<DriveLog>,
     pub kept: Kept,
-    /// The epoch that goes on, or the one that can only be read.
+    /// The new epoch, or the existing one if the log is read-only.
     pub epoch: EpochRecord,
-    /// The drives that took the epoch; none where it can only be read.
+    /// The drives that synced the new epoch. Empty if the log is read-only.
     pub took: DriveSet,
     pub foreign: Vec<DriveId>,
     pub failed: Vec<DriveFailure>,
@@ -42,7 +43,7 @@ pub(crate) struct Started {
     pub read_only: bool,
 }
 
-/// Looks at all drives, decides, and carries the plan out.
+/// Scans the drives, makes the recovery decision and executes it.
 pub(crate) fn start(
     drives: Vec<LogDrive>,
     identity: LogIdentity,
@@ -51,7 +52,8 @@ pub(crate) fn start(
     shell: Shell,
 ) -> Result<Started, OpLogError> {
     let starter = Starter::look(drives, options, entropy, shell)?;
-    // A full drive is left out like one that fails, but must never be reported as missing: the remedy for that loses data.
+    // A full drive is excluded like a failed one, but must not be reported as missing, because the remedy for a missing
+    // drive loses data.
     decide_and_start(starter, identity, options, entropy).map_err(|error| match error {
         OpLogError::Refused { failed, .. } | OpLogError::NotStarted { failed, .. }
             if failed.iter().any(DriveFailure::is_full) =>
@@ -68,8 +70,8 @@ fn decide_and_start(
     options: &Options,
     entropy: &Arc<dyn Entropy>,
 ) -> Result<Started, OpLogError> {
-    // Each round leaves a drive out or finds a group damaged that was believed, so it ends; the bound is for the case that
-    // drives rot faster than they are read.
+    // Each retry excludes a drive or a corrupt copy, so the loop ends. The limit guards against drives that keep
+    // corrupting data during recovery.
     let rounds = 64 + starter.logs.len();
     let mut epoch = EpochId(0);
     for _ in 0..rounds {
@@ -131,11 +133,11 @@ impl Starter {
     }
 
     fn note_failure(&mut self, drive: DriveId, source: Arc<JournalError>) {
-        tracing::warn!(%drive, error = %source, "the log leaves a drive that fails");
+        tracing::warn!(%drive, error = %source, "the operation log stopped using a drive after an I/O error");
         self.failed.push(DriveFailure { drive, source });
     }
 
-    /// Leaves drives out, so that the next decision is made without them.
+    /// Excludes drives from the next decision.
     fn leave(&mut self, failures: Vec<(usize, Arc<JournalError>)>) {
         let positions: BTreeSet<usize> = failures.iter().map(|(position, _)| *position).collect();
         for (position, source) in failures {
@@ -147,7 +149,7 @@ impl Starter {
         }
     }
 
-    /// `None`: something came to light that changes the decision. An error once it is too late for that.
+    /// Returns `None` if a newly found fault requires a new decision, and an error if it is too late for one.
     fn carry_out(&mut self, plan: &StartPlan) -> Result<Option<DriveSet>, OpLogError> {
         if !self.copy(&plan.copies) {
             return Ok(None);
@@ -204,15 +206,14 @@ impl Starter {
         true
     }
 
-    /// Reads a group from whichever drive has it whole. Those that have not are known to be damaged from then on; `None`
-    /// where it was the last.
+    /// Reads the first intact copy of a group, and marks the corrupt copies that it encounters.
     fn read(&mut self, name: GroupName, from: DriveSet) -> Option<StoredGroup> {
         for position in from.iter() {
             match self.logs[position].read_group(name) {
                 Ok(group) => return Some(group),
                 Err(detail) => {
                     let finding = &mut self.findings[position];
-                    tracing::warn!(drive = %finding.drive, %name, detail, "a group of the log is damaged");
+                    tracing::warn!(drive = %finding.drive, %name, detail, "operation log group is corrupt");
                     finding.groups.retain(|group| group.name != name);
                     finding.damaged.push(name);
                 }
@@ -221,7 +222,8 @@ impl Starter {
         None
     }
 
-    /// Joining drives first, all of them or another plan; then all others that any quorum asks, as many as will.
+    /// Writes the epoch record to the joining drives, and then to all other members of its quorums. Returns `None` if a
+    /// joining drive fails.
     fn write_epoch(&mut self, plan: &StartPlan) -> Result<Option<DriveSet>, OpLogError> {
         let quorums = || plan.epoch.witnesses.iter().chain([&plan.epoch.quorum]);
         let asked: DriveSet = (0..self.logs.len())
@@ -269,7 +271,7 @@ impl Starter {
         failures
     }
 
-    /// The empty group that proves the epoch.
+    /// Writes the empty group that proves the epoch.
     fn write_first_group(&mut self, epoch: &EpochRecord, took: DriveSet) -> Result<(), OpLogError> {
         let head = GroupHead {
             epoch: epoch.id,
@@ -296,7 +298,7 @@ impl Starter {
                     Ok(()) => synced += 1,
                     Err(source) => {
                         let drive = self.findings[position].drive;
-                        tracing::warn!(%drive, error = %source, "the log leaves a drive that fails");
+                        tracing::warn!(%drive, error = %source, "the operation log stopped using a drive after an I/O error");
                         self.failed.push(DriveFailure { drive, source });
                     }
                 }
@@ -323,12 +325,12 @@ impl Starter {
     }
 }
 
-/// An epoch's record as the journals take it: all of it under the journal's own checksum.
+/// Stores the epoch record in the journal record's head, which the journal's checksum covers.
 pub(crate) fn epoch_append(epoch: &EpochRecord) -> Append {
     Append::new(StoredName::Epoch(epoch.id).encode(), epoch.encode().into(), Vec::new())
 }
 
-/// Does one thing to each drive: on threads where disks block, one after the other where a simulation wants it so.
+/// Applies `act` to each item, in parallel threads or, for deterministic simulation, sequentially.
 fn each<I: Send, T: Send>(items: Vec<I>, parallel: bool, act: impl Fn(I) -> T + Sync) -> Vec<T> {
     if !parallel || items.len() < 2 {
         return items.into_iter().map(act).collect();

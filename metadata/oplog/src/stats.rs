@@ -1,4 +1,4 @@
-//! What a running log says of itself.
+//! Statistics of a running log.
 
 use std::sync::Arc;
 
@@ -9,47 +9,43 @@ use crate::epoch::EpochRecord;
 use crate::error::DriveFailure;
 use crate::group::GroupNumber;
 
-/// What the log is like right now.
+/// A snapshot of the log's state. Counters start at zero when the log is opened.
 #[derive(Debug, Clone)]
 pub struct Stats {
-    /// The epoch, and with it roster and copies.
     pub epoch: Arc<EpochRecord>,
-    /// The drives of the roster that groups go to; fewer than copies: the log has stopped.
+    /// The writable members of the drive set.
     pub healthy: Vec<DriveId>,
-    /// The drives of the roster that were left since the start.
+    /// The members that were excluded after an error.
     pub failed: Vec<DriveId>,
-    /// The same, with what each said.
+    /// The error of each excluded drive.
     pub left: Vec<DriveFailure>,
-    /// Whether nothing more is acknowledged.
+    /// Whether the log no longer accepts appends.
     pub stopped: bool,
-    /// Groups that lie on fewer drives that are well than they should; they are being copied.
+    /// The number of groups that are waiting for re-replication.
     pub short: usize,
-    /// Copies that were made since the start, because a drive was left or the roster changed.
+    /// Group copies made because of a drive failure or reconfiguration.
     pub copied: u64,
-    /// The last group acknowledged.
     pub acknowledged: GroupNumber,
-    /// The first group that is still needed.
+    /// The first group that has not been purged.
     pub floor: GroupNumber,
-    /// The first entry that stands.
+    /// The first live entry.
     pub first_index: Option<u64>,
-    /// The index behind the last entry that stands.
+    /// The index after the last entry.
     pub next_index: Option<u64>,
-    /// Bytes of records that wait for their group.
+    /// The size of the records that are not yet in a group.
     pub queued_bytes: usize,
-    /// Bytes of entries in memory.
+    /// The size of the entry cache.
     pub cached_bytes: usize,
-    /// Groups formed since the start.
     pub groups: u64,
-    /// Records in them.
     pub records: u64,
-    /// Groups that went to another drive because one was late.
+    /// Groups that were also written to another drive because one was slow.
     pub late: u64,
-    /// Where each drive's bytes are.
+    /// The space usage of each drive's journal.
     pub usage: Vec<(DriveId, Usage)>,
 }
 
 impl Stats {
-    /// Whether each group goes to as many drives as its epoch says.
+    /// Whether the log has a write quorum.
     pub fn writes(&self) -> bool {
         !self.stopped && self.healthy.len() >= self.epoch.quorum.copies_len()
     }

@@ -1,4 +1,4 @@
-//! The whole log over faulty disks, in one thread and from a seed; and over real directories.
+//! Tests of the whole log, on simulated faulty disks and on real directories.
 
 mod changes;
 mod crashes;

@@ -1,6 +1,5 @@
-//! Linearizable views, coalesced: while one question to the leader is under way, those who ask gather, and the next
-//! question is for all of them. A question that was asked before somebody came is never his answer. A voter without any
-//! other member has nobody to ask: there a view is opened at once.
+//! Coalesces linearizable reads. Readers that arrive while a ReadIndex request is in flight all share the next one; a
+//! reader never uses a request sent before it arrived. A sole member needs no request and opens a view immediately.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -12,12 +11,12 @@ use crate::error::ReadError;
 use crate::node::Inner as Node;
 use crate::view::View;
 
-/// How many may wait for views. More are told to come back: a node that far behind serves nobody.
+/// Maximum number of waiting readers. Further reads fail, since a node that far behind cannot serve them.
 const WAITING_MAX: usize = 65_536;
 
 type Reply = oneshot::Sender<Result<View, ReadError>>;
 
-/// Who waits for a view.
+/// The readers waiting for a view.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     state: Mutex<State>,
@@ -45,7 +44,7 @@ pub(super) async fn read(client: &Arc<Inner>) -> Result<View, ReadError> {
     let begin = {
         let mut state = client.reads.state();
         if state.waiting.len() >= WAITING_MAX {
-            return Err(ReadError::Unavailable("too many reads are waiting".into()));
+            return Err(ReadError::Unavailable("too many reads are waiting; retry later".into()));
         }
         state.waiting.push(reply);
         !std::mem::replace(&mut state.asking, true)
@@ -53,14 +52,14 @@ pub(super) async fn read(client: &Arc<Inner>) -> Result<View, ReadError> {
     if begin {
         client.node.tasks.spawn(ask(client.clone()));
     }
-    // Who came while a question was under way that nobody answered has waited for that one, too.
+    // The timeout includes the wait for a request that was already in flight.
     match tokio::time::timeout(node.config.deadline, view).await {
         Ok(view) => view.unwrap_or(Err(ReadError::Closed)),
         Err(_) => Err(nobody_leads(node)),
     }
 }
 
-/// Asks for as long as somebody waits.
+/// Sends ReadIndex requests until no reader is waiting.
 async fn ask(client: Arc<Inner>) {
     loop {
         let waiting = {
@@ -74,13 +73,13 @@ async fn ask(client: Arc<Inner>) {
         let view = view(&client).await;
         // The last waiter gets the original. A copy kept here could outlive the session that this waiter closes next.
         for (view, reply) in std::iter::repeat_n(view, waiting.len()).zip(waiting) {
-            // Whoever went away needs no view.
+            // The reader may have been cancelled.
             drop(reply.send(view));
         }
     }
 }
 
-/// One view for all that waited when this was called.
+/// Opens one view for all readers that were waiting when this was called.
 async fn view(client: &Inner) -> Result<View, ReadError> {
     let node = &client.node;
     let deadline = Instant::now() + node.config.deadline;

@@ -1,4 +1,4 @@
-//! Keeps a session alive, and publishes what it has done with. Ends the session when the client is closed.
+//! Renews a session, publishes its watermarks, and ends it when the client is closed.
 
 use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
@@ -17,14 +17,15 @@ use crate::session::Session;
 use crate::session::marks::Published;
 use crate::view::RowsAt;
 
-/// What was last said, and when.
+/// The last published watermarks and when they were published.
 #[derive(Debug, Clone, Copy)]
 struct Last {
     said: Published,
     at: Instant,
 }
 
-/// Renews until the client goes. Holds no client: the last clone that is dropped ends the session.
+/// Renews the session until the client is closed. Holds only a weak reference, so dropping the last client ends the
+/// session.
 pub(super) async fn renew(client: Weak<Inner>, node: Arc<Node>, ending: CancellationToken) {
     let Some(mut session) = client.upgrade().map(|client| client.current()) else { return };
     let mut last = first(&session);
@@ -32,7 +33,7 @@ pub(super) async fn renew(client: Weak<Inner>, node: Arc<Node>, ending: Cancella
     loop {
         tokio::select! {
             biased;
-            // The node takes no proposals any more, so the session is left to expire, or to the next start.
+            // The node accepts no more proposals. The session expires, or the next startup ends it.
             () = stopping.cancelled() => return,
             () = ending.cancelled() => break,
             () = tokio::time::sleep(node.config.sessions.renew_at_most) => {}
@@ -52,34 +53,34 @@ pub(super) async fn renew(client: Weak<Inner>, node: Arc<Node>, ending: Cancella
             Ok(said) => last = Last { said, at: Instant::now() },
             Err(Failed::Ended) => {
                 if let Err(error) = client.replace(&session).await {
-                    tracing::warn!(%error, "no session could be begun in place of the one that ended");
+                    tracing::warn!(%error, "cannot replace the expired metadata session");
                 }
             }
             Err(Failed::Propose(error)) => {
-                tracing::warn!(%error, session = %session.id(), "a session was not renewed; it will be tried again");
+                tracing::warn!(%error, session = %session.id(), "cannot renew the metadata session; retrying");
             }
         }
     }
-    // Another one may have begun in its place since the last look.
+    // The session may have been replaced since the last iteration.
     let session = client.upgrade().map_or(session, |client| client.current());
     end(&node, &session).await;
 }
 
-/// A session that was just registered has said that much.
+/// The watermarks implied by a session's registration.
 fn first(session: &Session) -> Last {
     let said = session.publishable(|| LogIndex(0));
     Last { said: Published { commits_from: 0, ..said }, at: Instant::now() }
 }
 
-/// Whether there is reason to write: it is time, or somebody waits for what can be said. Nobody waits for a `reads_from`
-/// that passes no garbage, so a node where nothing happens writes as little as it can.
+/// Whether to renew: the interval has passed, or a watermark has advanced in a way that unblocks garbage collection. A
+/// read watermark that passes no garbage does not count, so an idle node writes as little as possible.
 fn is_due(last: Last, may_say: Published, at_least: Duration, garbage_between: impl FnOnce() -> bool) -> bool {
     last.at.elapsed() >= at_least
         || may_say.commits_from > last.said.commits_from
         || (may_say.reads_from > last.said.reads_from && garbage_between())
 }
 
-/// Whether anything became garbage behind one index, up to another.
+/// Whether any garbage row was created in the index range `(after, up_to]`.
 fn garbage_between(node: &Node, after: LogIndex, up_to: LogIndex) -> bool {
     let bound = |index: u64| {
         let mut key = vec![GarbageRow::TABLE as u8];
@@ -96,7 +97,7 @@ fn garbage_between(node: &Node, after: LogIndex, up_to: LogIndex) -> bool {
         },
     );
     if let Err(error) = scanned {
-        tracing::error!(%error, "garbage rows cannot be read");
+        tracing::error!(%error, "cannot read garbage rows");
         return true;
     }
     found
@@ -107,7 +108,8 @@ enum Failed {
     Propose(ProposeError),
 }
 
-/// Says what can be said. It is held to from before it is proposed: it may happen even if no answer comes.
+/// Publishes the current watermarks. They bind the session from before the proposal, which may commit even if no
+/// response arrives.
 async fn say(node: &Node, session: &Arc<Session>) -> Result<Published, Failed> {
     let said = {
         let mut marks = session.marks();
@@ -126,20 +128,20 @@ async fn say(node: &Node, session: &Arc<Session>) -> Result<Published, Failed> {
             Ok(said)
         }
         [Outcome::Refused(Refusal::SessionEnded)] => Err(Failed::Ended),
-        other => panic!("a renewal has one outcome of two kinds, and not {other:?}"),
+        other => panic!("unexpected outcome of RenewSession: {other:?}"),
     }
 }
 
-/// Ends the session. Where that fails it expires.
+/// Ends the session. If that fails, the session expires.
 async fn end(node: &Node, session: &Arc<Session>) {
     let (tickets, views) = session.marks().outstanding();
     if tickets > 0 || views > 0 {
-        tracing::warn!(session = %session.id(), tickets, views, "a session ends while some of it is still used");
+        tracing::warn!(session = %session.id(), tickets, views, "closing a metadata session that still has open tickets or views");
     }
     let end = Operation::EndSession { id: session.id(), last_renewal: None };
     match node.proposer.in_session(session, &[end]).await {
         Ok(_) => {}
-        Err(error) => tracing::info!(%error, session = %session.id(), "the session was not ended; it will expire"),
+        Err(error) => tracing::info!(%error, session = %session.id(), "cannot end the metadata session; it will expire"),
     }
 }
 
@@ -148,11 +150,11 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_renewal_needs_a_reason() {
+    async fn renewal_is_due_only_on_timeout_or_useful_progress() {
         let said = Published { commits_from: 4, reads_from: LogIndex(10) };
         let last = Last { said, at: Instant::now() };
         let at_least = Duration::from_secs(10);
-        assert!(!is_due(last, said, at_least, || panic!("nothing to look for")));
+        assert!(!is_due(last, said, at_least, || panic!("garbage must not be scanned")));
         let wrote = Published { commits_from: 5, ..said };
         assert!(is_due(last, wrote, at_least, || false));
         let read = Published { reads_from: LogIndex(11), ..said };

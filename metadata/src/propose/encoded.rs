@@ -1,5 +1,5 @@
-//! A proposal's operations as they will stand in the log, encoded by its caller: so the one task that gathers only copies
-//! bytes, and a proposal that is too large is refused before it waits.
+//! A proposal's operations in their log encoding. The caller encodes them, so the single batching task only copies
+//! bytes and an oversized proposal is rejected before it is queued.
 
 use bytes::Bytes;
 use cairn_state_machine::Operation;
@@ -12,16 +12,16 @@ use crate::calendar::Times;
 use crate::error::ProposeError;
 use crate::raft::begin_entry;
 
-/// The most bytes of one proposal, and of the proposals of one entry.
+/// Maximum size of one proposal, and of all proposals in one entry.
 pub(super) const PROPOSAL_BYTES_MAX: usize = 1024 * 1024;
 
-/// What each proposal adds to an entry beside its operations, at most.
+/// Upper bound on the per-proposal overhead in an entry.
 const PROPOSAL_FRAME_BYTES: usize = 40;
 
-/// What an author adds beside the key's id, at most.
+/// Upper bound on the per-author overhead, excluding the key id.
 const AUTHOR_FRAME_BYTES: usize = 8;
 
-/// A proposal's operations, as CBOR, and on whose behalf they come.
+/// A proposal's CBOR-encoded operations and their authors.
 #[derive(Debug)]
 pub(super) struct EncodedOperations {
     bytes: Bytes,
@@ -32,10 +32,10 @@ pub(super) struct EncodedOperations {
 }
 
 impl EncodedOperations {
-    /// Encodes them, or refuses what is too large.
+    /// Fails if the proposal is too large.
     pub(super) fn encode(operations: &[Operation]) -> Result<Self, ProposeError> {
         let mut bytes = Vec::with_capacity(256);
-        minicbor::encode(operations, &mut bytes).expect("a vector takes every byte");
+        minicbor::encode(operations, &mut bytes).expect("writing to a Vec cannot fail");
         let (count, length) = (operations.len(), bytes.len());
         if count > PROPOSAL_OPERATIONS_MAX || length > PROPOSAL_BYTES_MAX {
             return Err(ProposeError::TooLarge { operations: count, bytes: length });
@@ -45,54 +45,51 @@ impl EncodedOperations {
         Ok(Self { bytes: bytes.into(), count, authors, needs, raises })
     }
 
-    /// What another node has encoded. It is read once, so that nothing stands in the log that no voter can apply.
+    /// Validates operations encoded by another node, so that the log never contains an entry that cannot be applied.
     pub(super) fn from_peer(bytes: Bytes, authors: Option<Vec<Author>>) -> Result<Self, String> {
         if bytes.len() > PROPOSAL_BYTES_MAX {
-            return Err(format!("operations of {} bytes", bytes.len()));
+            return Err(format!("operations are too large: {} bytes", bytes.len()));
         }
         let mut decoder = minicbor::Decoder::new(&bytes);
         let operations: Vec<Operation> = decoder.decode().map_err(|error| error.to_string())?;
         if decoder.position() != bytes.len() {
-            return Err("bytes behind the operations".into());
+            return Err("trailing bytes after the operations".into());
         }
         match operations.len() {
             count if authors.as_ref().is_some_and(|authors| !Author::are_sound(authors, count)) => {
-                Err("authors that make no sense".into())
+                Err("invalid authors".into())
             }
             count @ 1..=PROPOSAL_OPERATIONS_MAX => {
                 let (needs, raises) = version(&operations);
                 Ok(Self { bytes, count, authors, needs, raises })
             }
-            count => Err(format!("{count} operations")),
+            count => Err(format!("invalid number of operations: {count}")),
         }
     }
 
-    /// As they are sent to the leader.
     pub(super) fn encoded(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// How many operations.
     pub(super) fn count(&self) -> usize {
         self.count
     }
 
-    /// The version of the function that an entry with them is of, at least.
+    /// The minimum state machine version that these operations require.
     pub(super) fn needs(&self) -> u8 {
         self.needs
     }
 
-    /// Whether they raise the cluster to that version.
+    /// Whether this proposal upgrades the cluster to that version.
     pub(super) fn raises(&self) -> bool {
         self.raises
     }
 
-    /// On whose behalf they come.
     pub(super) fn authors(&self) -> Option<&Vec<Author>> {
         self.authors.as_ref()
     }
 
-    /// How many bytes it adds to an entry, at most.
+    /// Upper bound on the bytes that this proposal adds to an entry.
     pub(super) fn bytes(&self) -> usize {
         let of = |author: &Author| author.key.as_ref().map_or(0, String::len) + AUTHOR_FRAME_BYTES;
         let authors: usize = self.authors.iter().flatten().map(of).sum();
@@ -100,14 +97,14 @@ impl EncodedOperations {
     }
 }
 
-/// The version of the function that knows all of these, and whether they raise the cluster to it.
+/// Returns the required state machine version, and whether the operations are the upgrade to it.
 fn version(operations: &[Operation]) -> (u8, bool) {
     let needs = operations.iter().map(Operation::since).max().unwrap_or(FUNCTION_NEVER_RAISED);
     (needs, matches!(operations, [Operation::RaiseFunction { .. }]))
 }
 
-/// An entry that carries these proposals: byte for byte what encoding a [`cairn_state_machine::Batch`] gives, without decoding
-/// what was encoded already.
+/// Builds an entry from encoded proposals without decoding them. The result is identical to an encoded
+/// [`cairn_state_machine::Batch`].
 pub(super) fn batch_entry<'a>(
     function: u8,
     times: Times,
@@ -133,7 +130,7 @@ pub(super) fn batch_entry<'a>(
         }
         Ok(())
     })();
-    done.expect("a vector takes every byte");
+    done.expect("writing to a Vec cannot fail");
     encoder.into_writer().into()
 }
 
@@ -152,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_an_encoded_batch() {
+    fn entry_matches_encoded_batch() {
         let requests = [None, Some(RequestId { session: SessionId(7), number: 70_000, lowest_unanswered: 3 })];
         let author = |n: usize| Author { first: 0, key: [None, Some("key".to_owned())][n % 2].clone() };
         for count in [0, 1, 2, 30] {
@@ -180,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_node_sends_is_read_before_it_is_believed() {
+    fn forwarded_operations_are_validated() {
         let sent = EncodedOperations::encode(&renewals(3)).unwrap();
         let read = |bytes: Bytes| EncodedOperations::from_peer(bytes, None);
         let whole = read(sent.encoded().clone()).unwrap();
@@ -190,7 +187,7 @@ mod tests {
         }
         let more = [&sent.bytes[..], &[0]].concat();
         assert!(read(more.into()).is_err());
-        assert!(read(Bytes::from_static(&[0x80])).is_err(), "nothing to do");
+        assert!(read(Bytes::from_static(&[0x80])).is_err(), "no operations");
         assert!(read(vec![0; PROPOSAL_BYTES_MAX + 1].into()).is_err());
         let author = |first, length| Author { first, key: Some("k".repeat(length)) };
         for (authors, sound) in [
@@ -207,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_is_refused_before_it_waits() {
+    fn oversized_proposal_is_rejected() {
         let many = renewals(PROPOSAL_OPERATIONS_MAX as u64 + 1);
         assert!(EncodedOperations::encode(&many[1..]).is_ok());
         assert!(matches!(EncodedOperations::encode(&many), Err(ProposeError::TooLarge { .. })));

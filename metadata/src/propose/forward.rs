@@ -1,10 +1,10 @@
-//! Proposals on their way to a leader elsewhere: what is sent, what comes back, and what the leader does about it.
+//! Forwards proposals from a follower to the leader, and handles them there.
 //!
 //! ```text
-//! gathered here -> message -> the leader's own queue -> entry -> outcomes -> message -> who waits here
+//! follower's batch -> request -> leader's queue -> entry -> outcomes -> response -> follower's callers
 //! ```
-//! The leader assigns the time and the place in the log, as for its own. Each proposal carries its session's number, so
-//! one that was sent, lost and sent again has one effect.
+//! The leader assigns the timestamp and index as it does for local proposals. Each proposal carries its session's
+//! request number, so a retry takes effect only once.
 
 use std::sync::Arc;
 
@@ -24,61 +24,56 @@ use crate::peers::{PeerCall, PeerError};
 use crate::raft::WriteError;
 use crate::wire::{Message, cut, length};
 
-/// Proposals for the leader. The payload is their operations, each as it will stand in the entry.
+/// Forwarded proposals. The payload holds their operations in the log encoding.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 struct Bundle {
-    /// The member that is meant.
+    /// The target member.
     #[n(0)]
     to: u64,
-    /// Each proposal.
     #[n(1)]
     proposals: Vec<Item>,
 }
 
-/// One proposal of a bundle.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 struct Item {
-    /// The session's request; none for what needs no session.
+    /// `None` for a proposal without a session.
     #[n(0)]
     request: Option<RequestId>,
-    /// How long its operations are.
+    /// Length of the encoded operations.
     #[n(1)]
     bytes: u32,
-    /// On whose behalf it comes.
     #[n(2)]
     authors: Option<Vec<Author>>,
 }
 
 impl Message for Bundle {
-    const WHAT: &'static str = "bundle of proposals";
+    const WHAT: &'static str = "forwarded proposals";
 }
 
-/// What came of a bundle, in its order.
+/// One result per forwarded proposal, in order.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 struct Results {
     #[n(0)]
     results: Vec<ItemResult>,
 }
 
-/// What came of one proposal.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 enum ItemResult {
-    /// Its outcomes.
     #[n(0)]
     Answer(#[n(0)] Answer),
-    /// The node does not lead, or no longer. It may still happen.
+    /// The node is not, or is no longer, the leader. The proposal may still commit.
     #[n(1)]
     NotLeader,
-    /// Too many wait there. It was not taken.
+    /// Not accepted: the leader's queue is full.
     #[n(2)]
     Busy,
-    /// Some member does not know this version of the function yet. It was not taken.
+    /// Not accepted: some member does not support this state machine version.
     #[n(3)]
     NotYet(#[n(0)] u8),
 }
 
 impl Message for Results {
-    const WHAT: &'static str = "results of proposals";
+    const WHAT: &'static str = "proposal results";
 }
 
 impl From<ProposalResult> for ItemResult {
@@ -103,7 +98,6 @@ impl From<ItemResult> for ProposalResult {
     }
 }
 
-/// The message for a leader.
 pub(super) fn body<'a>(
     leader: u64,
     proposals: impl Iterator<Item = (Option<RequestId>, &'a EncodedOperations)>,
@@ -117,8 +111,8 @@ pub(super) fn body<'a>(
     bundle.to_body_with(&payload)
 }
 
-/// Sends a bundle to the leader and tells those who wait. Without an answer nobody knows what came of it; who has a number
-/// asks again under it.
+/// Forwards proposals and delivers the results. If there is no response, the outcome is unknown and callers retry with
+/// the same request numbers.
 pub(super) async fn send(way: &LeaderWay, member: u64, node: NodeId, body: Bytes, replies: Replies) {
     let read = |reply: Bytes| Results::from_body(&reply).map_err(|error| PeerError::Unreachable(error.to_string()));
     match way.call(member, node, PeerCall::Propose, body).await.and_then(read) {
@@ -126,23 +120,23 @@ pub(super) async fn send(way: &LeaderWay, member: u64, node: NodeId, body: Bytes
             replies.send_each(results.into_iter().map(ProposalResult::from).collect());
         }
         Ok(Results { results }) => {
-            tracing::error!(%node, found = results.len(), wanted = replies.count(), "results that do not fit");
+            tracing::error!(%node, found = results.len(), wanted = replies.count(), "the leader returned the wrong number of proposal results");
             replies.fail(&WriteError::NotLeader);
         }
         Err(error) => {
-            tracing::debug!(%node, %error, "proposals are sent again");
+            tracing::debug!(%node, %error, "cannot forward proposals to the leader; retrying");
             replies.fail(&WriteError::NotLeader);
         }
     }
 }
 
-/// Takes a bundle from another node, and answers when all of it is decided, or when that takes too long.
+/// Handles forwarded proposals. Responds when all have completed or the timeout passes.
 pub(super) async fn answer(proposer: &Proposer, body: &Bytes) -> Result<Bytes, PeerError> {
     let refused = |error: &dyn std::fmt::Display| PeerError::Refused(error.to_string());
     let (mut bundle, payload) = Bundle::from_body_with(body).map_err(|error| refused(&error))?;
     proposer.way.raft.check_meant(bundle.to)?;
     if bundle.proposals.len() > PROPOSAL_OPERATIONS_MAX {
-        return Err(refused(&"more proposals than a bundle has"));
+        return Err(refused(&"too many proposals in one request"));
     }
     let lengths = bundle.proposals.iter().map(|item| item.bytes);
     let pieces = cut::<Bundle>(&payload, lengths).map_err(|error| refused(&error))?;
@@ -172,7 +166,7 @@ pub(super) async fn answer(proposer: &Proposer, body: &Bytes) -> Result<Bytes, P
             Err(result) => result,
             Ok(result) => match tokio::time::timeout_at(deadline, result).await {
                 Ok(Ok(result)) => result.into(),
-                // Nobody knows: it is asked for again, under its number.
+                // The outcome is unknown, so have the follower retry with the same request number.
                 Ok(Err(_)) | Err(_) => ItemResult::NotLeader,
             },
         });
@@ -188,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bundles_and_results_come_back() {
+    fn requests_and_responses_round_trip() {
         let renewal = Operation::RenewSession { id: SessionId(7), commits_from: 1, reads_from: LogIndex(2) };
         let operations = EncodedOperations::encode(&[renewal]).unwrap();
         let request = RequestId { session: SessionId(7), number: 70_000, lowest_unanswered: 3 };

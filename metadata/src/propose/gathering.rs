@@ -1,4 +1,4 @@
-//! The proposals of one entry, and who waits for them.
+//! Builds one batch of proposals and delivers the results to their callers.
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
@@ -11,23 +11,23 @@ use super::{Answer, Asker, ProposalResult, Waiting, forward};
 use crate::calendar::Times;
 use crate::raft::WriteError;
 
-/// So many that travelled together are a crowd, whose return is worth a turn of everybody else: on a busy thread one takes
-/// as long as some 60 tasks.
+/// After a batch of at least this size, yield to let its callers submit again. On a busy thread a yield costs about 60
+/// task polls.
 const CROWD_MIN: usize = 16;
 
-/// How many turns a crowd gets at most: enough for the 1,024 requests that a session has out.
+/// Maximum number of yields per batch: enough for a session's 1,024 outstanding requests.
 const TURNS_MAX: usize = 16;
 
-/// Versions of the state machine's function.
+/// State machine versions.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Versions {
-    /// What entries are of.
+    /// The version in effect.
     pub(super) entries: u8,
-    /// The latest that this node applies.
+    /// The newest version that this node supports.
     pub(super) known: u8,
 }
 
-/// An entry that is being put together: at most as much as the largest proposal, in operations and in bytes.
+/// A batch under construction. It has the same limits on operations and bytes as a single proposal.
 #[derive(Debug, Default)]
 pub(super) struct Gathering {
     proposals: Vec<Waiting>,
@@ -36,16 +36,16 @@ pub(super) struct Gathering {
 }
 
 impl Gathering {
-    /// How many there are.
     pub(super) fn count(&self) -> usize {
         self.proposals.len()
     }
 
-    /// Adds those who wait; what does not fit any more is handed back.
+    /// Adds queued proposals, and returns the first one that does not fit.
     ///
-    /// `last` is how many travelled together before. They were answered together, and a crowd comes back one after the other:
-    /// taken alone, the first of them would cost the others an entry more. So everybody who is ready to run gets a turn, for
-    /// as long as that brings somebody and until most of the crowd are back. There is no timer here.
+    /// `last_batch_len` is the size of the previous batch. Its callers were woken together but submit their next
+    /// proposals one by one, and proposing the first alone would make the rest wait for an extra entry. So after a
+    /// large batch this yields to the runtime while new proposals keep arriving, until most callers are back. No timer
+    /// is involved.
     pub(super) async fn fill(&mut self, queue: &mut mpsc::Receiver<Waiting>, last: usize) -> Option<Waiting> {
         let enough = if last < CROWD_MIN { 0 } else { last - last / 8 };
         for turn in 0..=TURNS_MAX {
@@ -70,15 +70,15 @@ impl Gathering {
             && self.bytes + waiting.operations.bytes() <= PROPOSAL_BYTES_MAX
     }
 
-    /// Takes one more; the first always fits.
+    /// Adds a proposal. The first always fits.
     pub(super) fn add(&mut self, waiting: Waiting) {
         self.operations += waiting.operations.count();
         self.bytes += waiting.operations.bytes();
         self.proposals.push(waiting);
     }
 
-    /// The entry, and who is to hear of it. None when nobody is left. Entries are of the version that the cluster was raised
-    /// to, or of the one that this one raises it to; what needs more than that is turned away.
+    /// Returns the encoded entry and its reply channels, or `None` if no proposal remains. The entry uses the version
+    /// in effect, or the one that it upgrades to. Proposals that need a newer version are rejected.
     pub(super) fn finish(mut self, versions: Versions, times: Times) -> Option<(Bytes, Replies)> {
         self.drop_gone();
         let allowed = |operations: &EncodedOperations| {
@@ -96,8 +96,8 @@ impl Gathering {
         Some((entry, self.into_replies()))
     }
 
-    /// The message to a leader elsewhere, and who is to hear of it. What came from another node is not sent on. None when
-    /// nobody is left.
+    /// Returns the request for a remote leader and its reply channels, or `None` if no proposal remains. Proposals
+    /// forwarded to this node are not forwarded again.
     pub(super) fn finish_for(mut self, leader: u64) -> Option<(Bytes, Replies)> {
         self.drop_gone();
         let (sent_on, own): (Vec<_>, Vec<_>) =
@@ -112,12 +112,12 @@ impl Gathering {
         Some((body, self.into_replies()))
     }
 
-    /// Tells everyone that nobody leads.
+    /// Fails every proposal with `NotLeader`.
     pub(super) fn turn_away(self) {
         self.into_replies().fail(&WriteError::NotLeader);
     }
 
-    /// Proposals whose callers have gone are left out: nothing has happened yet, and nobody would learn that it did.
+    /// Drops proposals whose callers were cancelled. They have had no effect yet.
     fn drop_gone(&mut self) {
         self.proposals.retain(|waiting| !waiting.reply.is_closed());
     }
@@ -127,16 +127,16 @@ impl Gathering {
     }
 }
 
-/// Who waits for the proposals of an entry, in their order.
+/// The reply channels of a batch's proposals, in order.
 #[derive(Debug)]
 pub(super) struct Replies(Vec<oneshot::Sender<ProposalResult>>);
 
 impl Replies {
-    /// Tells everyone. Who has gone meanwhile has been told that nothing is known.
+    /// Delivers an entry's outcomes. Callers that have timed out were already given an unknown outcome.
     pub(super) fn send(self, result: Result<(LogIndex, Vec<Vec<Outcome>>), WriteError>) {
         match result {
             Ok((index, outcomes)) => {
-                assert_eq!(outcomes.len(), self.0.len(), "each proposal has its outcomes");
+                assert_eq!(outcomes.len(), self.0.len(), "one list of outcomes per proposal");
                 for (reply, outcomes) in self.0.into_iter().zip(outcomes) {
                     drop(reply.send(Ok(Answer { index, outcomes })));
                 }
@@ -145,22 +145,21 @@ impl Replies {
         }
     }
 
-    /// Tells everyone the same.
+    /// Delivers the same error to every caller.
     pub(super) fn fail(self, error: &WriteError) {
         for reply in self.0 {
             drop(reply.send(Err(error.clone())));
         }
     }
 
-    /// Tells each what came of its own.
+    /// Delivers a separate result to each caller.
     pub(super) fn send_each(self, results: Vec<ProposalResult>) {
-        assert_eq!(results.len(), self.0.len(), "each proposal has its result");
+        assert_eq!(results.len(), self.0.len(), "one result per proposal");
         for (reply, result) in self.0.into_iter().zip(results) {
             drop(reply.send(result));
         }
     }
 
-    /// How many wait.
     pub(super) fn count(&self) -> usize {
         self.0.len()
     }
@@ -182,7 +181,7 @@ mod tests {
         Waiting { asker: Asker::Anyone, operations, reply: oneshot::channel().0 }
     }
 
-    /// With the first of so many who come back, each in a task of its own.
+    /// Returns the size of a batch that starts with one proposal while `callers` other tasks are about to submit.
     async fn gathered(comers: usize, last: usize) -> usize {
         let (sender, mut queue) = mpsc::channel(comers.max(1));
         for _ in 0..comers {
@@ -196,13 +195,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_crowd_that_comes_back_travels_together_again() {
+    async fn batch_lingers_after_large_batch() {
         assert_eq!(gathered(40, 41).await, 41);
-        assert_eq!(gathered(3, 64).await, 4, "the others have gone, and nobody waits for them");
+        assert_eq!(gathered(3, 64).await, 4, "the batch does not wait for callers that never return");
     }
 
     #[tokio::test]
-    async fn a_few_wait_for_nobody() {
+    async fn batch_does_not_linger_after_small_batch() {
         for last in [0, 1, CROWD_MIN - 1] {
             assert_eq!(gathered(5, last).now_or_never(), Some(1));
         }

@@ -1,4 +1,4 @@
-//! Which buckets there are, and which one a name means.
+//! Bucket lookup and listing.
 
 use core::ops::ControlFlow;
 
@@ -7,7 +7,6 @@ use cairn_state_machine::row::{Row, Table, table_end};
 use cairn_state_machine::rows::bucket::{BucketNameRow, BucketRow};
 use cairn_state_machine::{RowError, RowSource};
 
-/// The bucket that a name means at the moment.
 pub fn bucket_by_name<S: RowSource + ?Sized>(
     rows: &S,
     name: &BucketName,
@@ -16,7 +15,7 @@ pub fn bucket_by_name<S: RowSource + ?Sized>(
     Ok(Some((id, bucket(rows, id)?)))
 }
 
-/// Buckets in order of their names, behind `after`, at most so many.
+/// Up to `limit` buckets whose names are greater than `after`, in name order.
 pub fn buckets<S: RowSource + ?Sized>(
     rows: &S,
     after: Option<&BucketName>,
@@ -25,7 +24,7 @@ pub fn buckets<S: RowSource + ?Sized>(
     let mut from = vec![Table::BucketName as u8];
     if let Some(after) = after {
         from.extend_from_slice(after.as_str().as_bytes());
-        // The next string there is.
+        // The smallest greater key.
         from.push(0);
     }
     let mut names = Vec::new();

@@ -1,28 +1,28 @@
-//! A place in a table that moves forward, row by row or in leaps: what listings are made of.
+//! A peekable forward cursor over one table, and key helpers for listings.
 
 use bytes::Bytes;
 use cairn_state_machine::row::{Table, prefix_end};
 use cairn_state_machine::{RowError, RowSource, Walk};
 
-/// A place in a table. Nothing is read before a row is asked for.
+/// A position in a table. Opening and seeking are deferred until a row is read.
 pub(super) struct Cursor<'a, S: ?Sized> {
     rows: &'a S,
     walk: Option<Box<dyn Walk + 'a>>,
-    /// Where the walk is still to leap to; before every key where it is there already. None behind the end.
+    /// The pending seek target. Empty if no seek is pending, `None` at the end.
     from: Option<Vec<u8>>,
-    /// Where the rows of interest end, excluded.
+    /// The exclusive upper bound.
     end: Option<Vec<u8>>,
     peeked: Option<(Bytes, Bytes)>,
 }
 
 impl<'a, S: RowSource + ?Sized> Cursor<'a, S> {
-    /// Before the first row whose key begins with `prefix`.
+    /// A cursor over the rows whose keys start with `prefix`.
     pub(super) fn new(rows: &'a S, table: Table, prefix: &[u8]) -> Self {
-        assert_eq!(prefix.first(), Some(&(table as u8)), "a cursor stays inside its table");
+        assert_eq!(prefix.first(), Some(&(table as u8)), "the prefix must start with the table byte");
         Self { rows, walk: None, from: Some(prefix.to_vec()), end: prefix_end(prefix), peeked: None }
     }
 
-    /// Leaps forward to the first row at `key` or behind; without a key, to the end. Never goes back.
+    /// Moves to the first row at or after `key`, or to the end if it is `None`. Never moves backward.
     pub(super) fn seek(&mut self, key: Option<&[u8]>) {
         self.peeked.take_if(|(here, _)| key.is_none_or(|key| here[..] < *key));
         match (&mut self.from, key) {
@@ -32,13 +32,11 @@ impl<'a, S: RowSource + ?Sized> Cursor<'a, S> {
         }
     }
 
-    /// The row here, not yet taken.
     pub(super) fn peek(&mut self) -> Result<Option<&(Bytes, Bytes)>, RowError> {
         self.peeked = self.next()?;
         Ok(self.peeked.as_ref())
     }
 
-    /// Takes the row here.
     pub(super) fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, RowError> {
         let (None, Some(from)) = (&self.peeked, &mut self.from) else { return Ok(self.peeked.take()) };
         let walk = match &mut self.walk {
@@ -57,7 +55,7 @@ impl<'a, S: RowSource + ?Sized> Cursor<'a, S> {
     }
 }
 
-/// The smallest key that is greater.
+/// The smallest key greater than `key`.
 pub(super) fn after(key: &[u8]) -> Vec<u8> {
     let mut next = Vec::with_capacity(key.len() + 1);
     next.extend_from_slice(key);
@@ -65,18 +63,18 @@ pub(super) fn after(key: &[u8]) -> Vec<u8> {
     next
 }
 
-/// The common prefix that a key is shown as, where it is: up to the first delimiter behind the prefix.
+/// The common prefix that a key rolls up into: everything through the first delimiter after `prefix`.
 pub(super) fn common_prefix<'k>(key: &'k str, prefix: &str, delimiter: Option<&str>) -> Option<&'k str> {
     let delimiter = delimiter.filter(|delimiter| !delimiter.is_empty())?;
     let at = key.get(prefix.len()..)?.find(delimiter)?;
     Some(&key[..prefix.len() + at + delimiter.len()])
 }
 
-/// How many rows one page of a listing may pass over, shown or not: delete markers and old versions are not shown, and a
-/// bucket may have millions of them in a row.
+/// Bounds the rows scanned for one listing page. A bucket may have millions of consecutive delete markers, which are
+/// not listed.
 pub(super) const PASSED_MAX: usize = 16 * 1024;
 
-/// The first bytes of the keys of a bucket's rows, with more of a key behind.
+/// The encoded table byte and bucket id, followed by `key`.
 pub(super) fn bucket_key(table: Table, bucket: cairn_core::BucketId, key: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(9 + key.len());
     bytes.push(table as u8);

@@ -1,4 +1,4 @@
-//! Listing keys: an ordered scan that shows newest versions, folds keys into common prefixes, and leaps past them.
+//! ListObjects: an ordered scan of current versions that rolls keys up into common prefixes and seeks past them.
 
 use cairn_core::{BucketId, ObjectKey};
 use cairn_state_machine::row::{Row, Table, prefix_end};
@@ -7,52 +7,41 @@ use cairn_state_machine::{RowError, RowSource};
 
 use super::cursor::{Cursor, PASSED_MAX, after, bucket_key, common_prefix};
 
-/// What is to be listed.
 #[derive(Debug, Clone)]
 pub struct ListRequest<'a> {
-    /// Which bucket.
     pub bucket: BucketId,
-    /// Only keys that begin with this.
     pub prefix: &'a str,
-    /// Keys that have this behind the prefix are shown once, up to it. Empty is none.
+    /// An empty delimiter is the same as none.
     pub delimiter: Option<&'a str>,
-    /// Where the listing goes on.
+    /// The continuation point.
     pub start_after: Option<ListStart>,
-    /// At most so many entries.
     pub limit: usize,
 }
 
-/// Where a listing goes on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ListStart {
-    /// Behind this key. It need not exist, nor begin with the prefix.
+    /// After this key, which need not exist or match the prefix.
     Key(String),
-    /// Behind everything that begins with this.
+    /// After all keys with this prefix.
     CommonPrefix(String),
 }
 
-/// One page of a listing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ListPage {
-    /// What is shown, in byte order of UTF-8.
+    /// In UTF-8 byte order.
     pub entries: Vec<ListEntry>,
-    /// Where the next page begins; none when this was all. There may be a next page though this one has fewer entries
-    /// than asked for: when very much was passed over that is not shown.
+    /// `None` on the last page. A short page can have a successor if the scan limit was reached.
     pub next: Option<ListStart>,
 }
 
-/// One entry of a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "a page is nearly all rows, and a box for each would cost more")]
+#[expect(clippy::large_enum_variant, reason = "nearly all entries are the large variant, so boxing would cost more")]
 pub enum ListEntry {
-    /// A key whose newest version is an object.
+    /// A key whose current version is not a delete marker.
     Object {
-        /// The key.
         key: ObjectKey,
-        /// Its newest version.
         row: ObjectRow,
     },
-    /// There are such keys below this.
     CommonPrefix(String),
 }
 
@@ -65,13 +54,13 @@ impl ListEntry {
     }
 }
 
-/// Lists keys whose newest version is an object.
+/// Lists the keys whose current version is not a delete marker.
 pub fn list<S: RowSource + ?Sized>(rows: &S, request: &ListRequest<'_>) -> Result<ListPage, RowError> {
     let mut page = ListPage::default();
     if request.limit == 0 {
         return Ok(page);
     }
-    // Entries are large: growing would copy all of them once more.
+    // Entries are large, so avoid reallocation.
     page.entries.reserve(request.limit.min(PASSED_MAX));
     let key_of = |text: &str| bucket_key(Table::Object, request.bucket, text);
     let mut cursor = Cursor::new(rows, Table::Object, &key_of(request.prefix));
@@ -99,7 +88,7 @@ pub fn list<S: RowSource + ?Sized>(rows: &S, request: &ListRequest<'_>) -> Resul
                 None => ListEntry::Object { key, row },
             });
         } else if passed >= PASSED_MAX {
-            // Everything up to this marker was shown, leapt past, or is a marker too.
+            // All keys up to this delete marker have been listed or skipped.
             page.next = Some(ListStart::Key(key.as_str().to_owned()));
             return Ok(page);
         }

@@ -1,4 +1,4 @@
-//! Where a version's bytes are: from a range of the object to ranges of stripes, a bounded number at a time.
+//! Maps a byte range of an object to inline data and stripe ranges.
 
 use core::ops::Range;
 use std::sync::Arc;
@@ -14,41 +14,34 @@ use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{RowError, RowSource};
 
-/// A run of an object's bytes that lies in one place.
+/// A contiguous piece of an object in one location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocatedRange {
-    /// Where in the object it begins.
     pub object_offset: u64,
-    /// How many bytes; never zero.
+    /// Never zero.
     pub length: u32,
-    /// The extent that they are part of.
     pub extent: ExtentId,
-    /// Where in that they begin.
+    /// The offset within the extent.
     pub extent_offset: u32,
-    /// What that was written for.
     pub profile: ProfileId,
-    /// Where they are.
     pub place: LocatedPlace,
 }
 
-/// Where bytes are.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LocatedPlace {
-    /// Here: exactly the bytes of the range.
+    /// The data of exactly this range.
     Here(Bytes),
-    /// In a stripe.
     Stripe {
-        /// Which one.
         id: StripeId,
-        /// Its shape and where its chunks are. Ranges of one stripe that follow each other share it.
+        /// Shared between consecutive ranges of the same stripe.
         row: Arc<StripeRow>,
-        /// Where in the stripe's data the range begins.
+        /// The offset in the stripe's data.
         offset: u64,
     },
 }
 
-/// The places of a range of an object, in order, at most so many. They begin where the range does and leave no gap; what
-/// does not fit the limit is asked for again, from where the last one ends. A range behind the object's end is cut.
+/// Returns up to `limit` consecutive locations, beginning at the start of `range`. To get more, call again from where
+/// the last one ends. The range is clamped to the object's size.
 pub fn locate<S: RowSource + ?Sized>(
     rows: &S,
     content: &Content,
@@ -63,7 +56,7 @@ pub fn locate<S: RowSource + ?Sized>(
     Ok(places.found)
 }
 
-/// The page that holds something: the last one that is `before` it, or the first one.
+/// Binary search for the last page that satisfies `before`; page 0 if none does.
 pub(super) fn page_of<R: Row<Key = (ManifestId, u32)>, S: RowSource + ?Sized>(
     rows: &S,
     manifest: ManifestId,
@@ -72,7 +65,7 @@ pub(super) fn page_of<R: Row<Key = (ManifestId, u32)>, S: RowSource + ?Sized>(
 ) -> Result<(u32, R), RowError> {
     let (mut low, mut high) = (0, pages);
     let mut page = must::<R, S>(rows, &(manifest, 0))?;
-    // Page `low` is before it, page `high` behind.
+    // The result is in `low..high`.
     while high - low > 1 {
         let middle = low + (high - low) / 2;
         let candidate = must::<R, S>(rows, &(manifest, middle))?;
@@ -94,7 +87,8 @@ struct Places<'a, S: ?Sized> {
 }
 
 impl<S: RowSource + ?Sized> Places<'_, S> {
-    /// Adds what lies in this content, which begins at `at`. False once nothing more is wanted.
+    /// Adds the overlap with content that starts at offset `at`. Returns `false` once the range or the limit is
+    /// exhausted.
     fn add_content(&mut self, at: u64, content: &Content) -> Result<bool, RowError> {
         let manifest = match content {
             Content::Ranges(ranges) => return self.add(at, ranges),
@@ -120,7 +114,7 @@ impl<S: RowSource + ?Sized> Places<'_, S> {
         Ok(false)
     }
 
-    /// Adds what lies in the parts of a manifest, from the page on that holds the byte that is wanted.
+    /// Like [`Self::add_content`] for a manifest of parts, starting at the page that contains offset `wanted`.
     fn add_parts(&mut self, at: u64, manifest: ManifestId, pages: u32, wanted: u64) -> Result<bool, RowError> {
         let begins = |page: &ManifestPartsRow| page.offset <= wanted;
         let (mut number, mut page) = page_of(self.rows, manifest, pages, begins)?;
@@ -140,7 +134,7 @@ impl<S: RowSource + ?Sized> Places<'_, S> {
         }
     }
 
-    /// Adds what lies in these extents, the first of which begins at `at`. False once nothing more is wanted.
+    /// Like [`Self::add_content`] for a list of extent ranges.
     fn add(&mut self, mut at: u64, ranges: &[ExtentRange]) -> Result<bool, RowError> {
         for range in ranges {
             let end = at + u64::from(range.length);
@@ -149,8 +143,8 @@ impl<S: RowSource + ?Sized> Places<'_, S> {
             }
             let (from, to) = (at.max(self.range.start), end.min(self.range.end));
             if from < to {
-                let skipped = u32::try_from(from - at).expect("shorter than the range");
-                let length = u32::try_from(to - from).expect("shorter than the range");
+                let skipped = u32::try_from(from - at).expect("bounded by the range length");
+                let length = u32::try_from(to - from).expect("bounded by the range length");
                 let (profile, place) = self.place(range, skipped, length)?;
                 self.found.push(LocatedRange {
                     object_offset: from,
@@ -166,20 +160,20 @@ impl<S: RowSource + ?Sized> Places<'_, S> {
         Ok(at < self.range.end && self.found.len() < self.limit)
     }
 
-    /// Where a run of an extent is, and what the extent was written for.
+    /// Returns the extent's profile and the location of a piece of the range.
     fn place(&mut self, range: &ExtentRange, skipped: u32, length: u32) -> Result<(ProfileId, LocatedPlace), RowError> {
         let extent = must::<ExtentRow, S>(self.rows, &range.extent)?;
         let damaged = |what: &str| RowError::Damaged { key: format!("{:?}", range.extent), what: what.into() };
-        let start = range.offset.checked_add(skipped).ok_or_else(|| damaged("a range behind every extent"))?;
+        let start = range.offset.checked_add(skipped).ok_or_else(|| damaged("the range offset overflows"))?;
         if start.checked_add(length).is_none_or(|end| end > extent.length) {
-            return Err(damaged("a range outside its extent"));
+            return Err(damaged("the range is outside its extent"));
         }
         let place = match extent.place {
             ExtentPlace::Here { bytes, hash } => {
                 let bytes = Bytes::from(Vec::from(bytes));
-                // No block checksum covers these bytes, so their own hash is what makes them believed (invariant 2).
+                // No block checksum covers inline data, so verify its own hash (invariant 2).
                 if bytes.len() != extent.length as usize || !has_hash(&bytes, &hash) {
-                    return Err(damaged("its bytes do not match their hash"));
+                    return Err(damaged("the inline data does not match its hash"));
                 }
                 LocatedPlace::Here(bytes.slice(start as usize..(start + length) as usize))
             }

@@ -1,4 +1,4 @@
-//! One key, and one version of it.
+//! Looks up one version of an object.
 
 use cairn_core::{BucketId, ObjectKey};
 use cairn_state_machine::operation::VersionChoice;
@@ -15,7 +15,7 @@ pub fn newest<S: RowSource + ?Sized>(
     ObjectRow::get(rows, &(bucket, key.clone()))
 }
 
-/// The version that a client means, which may be a delete marker.
+/// The selected version, which may be a delete marker.
 pub fn version<S: RowSource + ?Sized>(
     rows: &S,
     bucket: BucketId,

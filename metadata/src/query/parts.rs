@@ -1,4 +1,4 @@
-//! The parts of an object that was uploaded in parts.
+//! Lists the parts of a completed multipart object.
 
 use cairn_state_machine::rows::manifest::{ManifestPartsRow, ManifestRow, PartOfObject};
 use cairn_state_machine::rows::object::{Checksum, Content};
@@ -6,31 +6,25 @@ use cairn_state_machine::{RowError, RowSource};
 
 use super::locate::{must, page_of};
 
-/// One part of an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObjectPart {
-    /// The number that the client gave it.
     pub number: u16,
-    /// Where in the object it begins.
+    /// The offset within the object.
     pub offset: u64,
-    /// How many bytes.
     pub size: u64,
-    /// The checksum that was verified when it came.
     pub checksum: Option<Checksum>,
 }
 
-/// The parts of an object.
+/// One page of an object's parts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObjectParts {
-    /// How many there are in all.
+    /// The total number of parts in the object.
     pub count: u16,
-    /// Some of them, in order.
     pub parts: Vec<ObjectPart>,
-    /// Whether more follow.
     pub more: bool,
 }
 
-/// The parts whose numbers are greater than `after`, at most so many. `None` for an object that was not uploaded in parts.
+/// Up to `limit` parts with numbers greater than `after`. `None` if the object is not a multipart object.
 pub fn parts<S: RowSource + ?Sized>(
     rows: &S,
     content: &Content,

@@ -1,4 +1,4 @@
-//! Profiles, all of them: there are a few.
+//! Lists the profiles. There are at most 64, so no paging is needed.
 
 use core::ops::ControlFlow;
 
@@ -6,7 +6,7 @@ use cairn_state_machine::row::{Row, Table, table_end};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::{RowError, RowSource};
 
-/// All profiles, by their numbers.
+/// All profiles, in id order.
 pub fn profiles<S: RowSource + ?Sized>(rows: &S) -> Result<Vec<(ProfileId, ProfileRow)>, RowError> {
     let mut found = Vec::new();
     rows.scan(&[Table::Profile as u8], Some(&table_end(Table::Profile)), &mut |key, value| {

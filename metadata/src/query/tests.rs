@@ -1,4 +1,4 @@
-//! The queries over a map, against models that look at everything.
+//! Tests the queries on in-memory rows against brute-force models.
 
 mod cost;
 mod listing;
@@ -57,7 +57,7 @@ pub(super) fn key(text: &str) -> ObjectKey {
     ObjectKey::new(text).unwrap()
 }
 
-/// Keys in the bucket, whether each is a marker, and neighbours in the buckets on both sides that must not show.
+/// Builds a bucket from keys and delete-marker flags. The adjacent buckets get rows that must not be listed.
 pub(super) fn bucket_of(keys: &BTreeMap<String, bool>) -> MapRows {
     let mut rows = MapRows::default();
     for (index, (text, marker)) in (1..).zip(keys) {
@@ -72,7 +72,7 @@ pub(super) fn bucket_of(keys: &BTreeMap<String, bool>) -> MapRows {
     rows
 }
 
-/// Pieces that keys, prefixes and delimiters are made of: what folds, what sorts next to nothing, what sorts last.
+/// Generates text from delimiters and characters at the extremes of the sort order.
 pub(super) fn text(pieces: core::ops::Range<usize>) -> impl Strategy<Value = String> {
     let piece = prop::sample::select(vec!["a", "b", "/", "//", "\0", "\u{1}", "\u{FF}", "\u{10FFFF}", "\u{7F}", "ä"]);
     prop::collection::vec(piece, pieces).prop_map(|pieces| pieces.concat())
@@ -83,7 +83,7 @@ pub(super) fn keys() -> impl Strategy<Value = BTreeMap<String, bool>> {
 }
 
 #[test]
-fn a_name_leads_to_its_bucket() {
+fn buckets_are_found_and_listed_by_name() {
     let mut rows = MapRows::default();
     let names: Vec<BucketName> = ["aaa", "aaa.b", "bbb"].map(|name| BucketName::new(name).unwrap()).to_vec();
     for (id, name) in (1..).map(BucketId).zip(&names) {
@@ -114,7 +114,7 @@ fn a_name_leads_to_its_bucket() {
 }
 
 #[test]
-fn a_version_is_found_wherever_it_stands() {
+fn current_older_and_null_versions_are_found() {
     let mut rows = MapRows::default();
     let name = (BUCKET, key("a"));
     put(&mut rows, &name, &ObjectRow { older_null: Some(at(4)), ..object(9, true) });

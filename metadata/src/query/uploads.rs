@@ -1,4 +1,4 @@
-//! Uploads under way, and their parts.
+//! Lookup and listing of multipart uploads in progress and their parts.
 
 use core::ops::ControlFlow;
 
@@ -9,7 +9,6 @@ use cairn_state_machine::{RowError, RowSource};
 
 use super::cursor::{Cursor, after, bucket_key, common_prefix};
 
-/// An upload, if it is under way.
 pub fn upload<S: RowSource + ?Sized>(
     rows: &S,
     bucket: BucketId,
@@ -19,7 +18,6 @@ pub fn upload<S: RowSource + ?Sized>(
     UploadRow::get(rows, &(bucket, key.clone(), id))
 }
 
-/// A part of an upload.
 pub fn upload_part<S: RowSource + ?Sized>(
     rows: &S,
     upload: UploadId,
@@ -28,7 +26,7 @@ pub fn upload_part<S: RowSource + ?Sized>(
     PartRow::get(rows, &(upload, number))
 }
 
-/// The parts of an upload whose numbers are greater than `behind`, in order, at most so many; and whether more follow.
+/// Up to `limit` parts with numbers greater than `after_number`, and whether more follow.
 pub fn upload_parts<S: RowSource + ?Sized>(
     rows: &S,
     upload: UploadId,
@@ -58,60 +56,47 @@ pub fn upload_parts<S: RowSource + ?Sized>(
     failure.map_or(Ok((found, more)), Err)
 }
 
-/// What is to be listed of a bucket's uploads.
 #[derive(Debug, Clone)]
 pub struct UploadsRequest<'a> {
-    /// Which bucket.
     pub bucket: BucketId,
-    /// Only keys that begin with this.
     pub prefix: &'a str,
-    /// Keys that have this behind the prefix are shown once, up to it. Empty is none.
+    /// An empty delimiter is the same as none.
     pub delimiter: Option<&'a str>,
-    /// Where the listing goes on.
+    /// The continuation point.
     pub start_after: Option<UploadsStart>,
-    /// At most so many entries.
     pub limit: usize,
 }
 
-/// Where a listing of uploads goes on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UploadsStart {
-    /// Behind all uploads of this key.
+    /// After all uploads of this key.
     Key(String),
-    /// Behind this upload of this key.
+    /// After this upload of this key.
     Upload {
-        /// The key.
         key: String,
-        /// The upload; it need not exist.
+        /// Need not exist.
         upload: UploadId,
     },
-    /// Behind everything that begins with this.
+    /// After all keys with this prefix.
     CommonPrefix(String),
 }
 
-/// One page of a listing of uploads.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UploadsPage {
-    /// What is shown: keys in byte order of UTF-8, of each key the oldest upload first.
+    /// In UTF-8 byte order of keys, and oldest first within a key.
     pub entries: Vec<UploadsEntry>,
-    /// Where the next page begins; none when this was all.
+    /// `None` on the last page.
     pub next: Option<UploadsStart>,
 }
 
-/// One entry of a listing of uploads.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "a page is nearly all rows, and a box for each would cost more")]
+#[expect(clippy::large_enum_variant, reason = "nearly all entries are the large variant, so boxing would cost more")]
 pub enum UploadsEntry {
-    /// An upload.
     Upload {
-        /// The key that the object will have.
         key: ObjectKey,
-        /// Its name.
         upload: UploadId,
-        /// What was said when it began.
         row: UploadRow,
     },
-    /// There are uploads below this.
     CommonPrefix(String),
 }
 
@@ -124,7 +109,7 @@ impl UploadsEntry {
     }
 }
 
-/// Lists uploads under way. Everything that is passed is shown or leapt over, so the limit bounds the work.
+/// Lists uploads in progress. Every scanned row produces an entry, so the limit bounds the work.
 pub fn list_uploads<S: RowSource + ?Sized>(rows: &S, request: &UploadsRequest<'_>) -> Result<UploadsPage, RowError> {
     let mut page = UploadsPage::default();
     if request.limit == 0 {
@@ -163,17 +148,17 @@ pub fn list_uploads<S: RowSource + ?Sized>(rows: &S, request: &UploadsRequest<'_
     Ok(page)
 }
 
-/// What the keys of a key's uploads begin with.
+/// The row key prefix of the uploads of one object key.
 fn of_key(bucket: BucketId, key: &str) -> Vec<u8> {
     let mut bytes = bucket_key(Table::Upload, bucket, "");
     write_terminated(key.as_bytes(), &mut bytes);
     bytes
 }
 
-/// The same for all keys that begin with this.
+/// The row key prefix of the uploads of all object keys that start with `prefix`.
 fn below(bucket: BucketId, prefix: &str) -> Vec<u8> {
     let mut bytes = of_key(bucket, prefix);
-    // Without the two bytes that end the text.
+    // Strip the two-byte terminator.
     bytes.truncate(bytes.len() - 2);
     bytes
 }

@@ -1,4 +1,4 @@
-//! Listing versions: two tables in the same order of keys, merged; of each key the newest version first.
+//! ListObjectVersions: merges the tables of current and noncurrent versions.
 
 use std::cmp::Ordering;
 
@@ -9,60 +9,48 @@ use cairn_state_machine::{RowError, RowSource};
 
 use super::cursor::{Cursor, after, bucket_key, common_prefix};
 
-/// What is to be listed.
 #[derive(Debug, Clone)]
 pub struct VersionRequest<'a> {
-    /// Which bucket.
     pub bucket: BucketId,
-    /// Only keys that begin with this.
     pub prefix: &'a str,
-    /// Keys that have this behind the prefix are shown once, up to it. Empty is none.
+    /// An empty delimiter is the same as none.
     pub delimiter: Option<&'a str>,
-    /// Where the listing goes on.
+    /// The continuation point.
     pub start_after: Option<VersionStart>,
-    /// At most so many entries.
     pub limit: usize,
 }
 
-/// Where a listing of versions goes on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VersionStart {
-    /// Behind all versions of this key.
+    /// After all versions of this key.
     Key(String),
-    /// Behind this version of this key.
+    /// After this version of this key.
     Version {
-        /// The key.
         key: String,
-        /// The version; it need not exist.
+        /// Need not exist.
         version: VersionId,
     },
-    /// Behind everything that begins with this.
+    /// After all keys with this prefix.
     CommonPrefix(String),
 }
 
-/// One page of a listing of versions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VersionPage {
-    /// What is shown: keys in byte order of UTF-8, of each key the newest version first.
+    /// In UTF-8 byte order of keys, and newest first within a key.
     pub entries: Vec<VersionEntry>,
-    /// Where the next page begins; none when this was all.
+    /// `None` on the last page.
     pub next: Option<VersionStart>,
 }
 
-/// One entry of a listing of versions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "a page is nearly all rows, and a box for each would cost more")]
+#[expect(clippy::large_enum_variant, reason = "nearly all entries are the large variant, so boxing would cost more")]
 pub enum VersionEntry {
     /// A version, or a delete marker.
     Version {
-        /// The key.
         key: ObjectKey,
-        /// The version.
         row: ObjectRow,
-        /// Whether it is the newest one of its key.
         latest: bool,
     },
-    /// There are versions below this.
     CommonPrefix(String),
 }
 
@@ -77,8 +65,7 @@ impl VersionEntry {
     }
 }
 
-/// Lists all versions of keys, delete markers included. Everything that is passed is shown or leapt over, so the limit
-/// bounds the work.
+/// Lists all versions, including delete markers. Every scanned row produces an entry, so the limit bounds the work.
 pub fn list_versions<S: RowSource + ?Sized>(rows: &S, request: &VersionRequest<'_>) -> Result<VersionPage, RowError> {
     let mut page = VersionPage::default();
     if request.limit == 0 {
@@ -102,7 +89,7 @@ pub fn list_versions<S: RowSource + ?Sized>(rows: &S, request: &VersionRequest<'
     Ok(page)
 }
 
-/// Newest and older versions in one order.
+/// A merging cursor over both version tables.
 struct Merged<'a, S: ?Sized> {
     bucket: BucketId,
     newest: Cursor<'a, S>,
@@ -128,14 +115,14 @@ impl<'a, S: RowSource + ?Sized> Merged<'a, S> {
                 older.extend_from_slice(&(!version.index.0).to_be_bytes());
                 older.extend_from_slice(&(!version.ordinal).to_be_bytes());
                 merged.older.seek(Some(&after(&older)));
-                // The newest version comes before every older one, so whoever names a version of this key has seen it.
+                // The newest version sorts first, so any marker within this key is past it.
                 merged.newest.seek(Some(&after(&newest_key(key))));
             }
         }
         merged
     }
 
-    /// Past every key that begins with this.
+    /// Skips all keys that start with `prefix`.
     fn leap(&mut self, prefix: &str) {
         self.newest.seek(prefix_end(&bucket_key(Table::Object, self.bucket, prefix)).as_deref());
         self.older.seek(prefix_end(&older_prefix(self.bucket, prefix)).as_deref());
@@ -151,25 +138,25 @@ impl<'a, S: RowSource + ?Sized> Merged<'a, S> {
             (None, None) => return Ok(None),
         };
         if first == Ordering::Greater {
-            let (bytes, value) = self.older.next()?.expect("it was peeked at");
+            let (bytes, value) = self.older.next()?.expect("the row was peeked");
             let (_, key, _) = OlderVersionRow::parse_key(&bytes)?;
             return Ok(Some((key, OlderVersionRow::decode(&bytes, &value)?.0, false)));
         }
-        let (bytes, value) = self.newest.next()?.expect("it was peeked at");
+        let (bytes, value) = self.newest.next()?.expect("the row was peeked");
         let (_, key) = ObjectRow::parse_key(&bytes)?;
         Ok(Some((key, ObjectRow::decode(&bytes, &value)?, true)))
     }
 }
 
-/// What the keys of older versions begin with, for keys that begin with this.
+/// The row key prefix of the older versions of all object keys that start with `prefix`.
 fn older_prefix(bucket: BucketId, prefix: &str) -> Vec<u8> {
     let mut bytes = older_key(bucket, prefix);
-    // Without the two bytes that end the text.
+    // Strip the two-byte terminator.
     bytes.truncate(bytes.len() - 2);
     bytes
 }
 
-/// What the keys of a key's older versions begin with.
+/// The row key prefix of the older versions of one object key.
 fn older_key(bucket: BucketId, key: &str) -> Vec<u8> {
     let mut bytes = bucket_key(Table::OlderVersion, bucket, "");
     write_terminated(key.as_bytes(), &mut bytes);

@@ -1,5 +1,5 @@
-//! What this voter answers to others. A message names the member that it is for: one that was meant for another id, or for
-//! this node's id before it lost its log, is refused.
+//! Handlers for incoming Raft RPCs. Each request names its target member. A request for another id is rejected,
+//! including the id that this node had before it lost its log.
 
 use std::sync::PoisonError;
 
@@ -13,7 +13,7 @@ use crate::peers::PeerError;
 use crate::wire::{Message, WireError};
 
 impl Raft {
-    /// Takes entries, or hears that the leader is there. Answered when they are durable.
+    /// Handles AppendEntries and heartbeats. Responds once the entries are durable.
     pub(crate) async fn answer_append(&self, body: &Bytes) -> Result<Bytes, PeerError> {
         let (to, request) = read_append(body).map_err(refused)?;
         self.check_meant(to)?;
@@ -25,20 +25,20 @@ impl Raft {
         Ok(reply.to_body())
     }
 
-    /// Gives its vote, or does not. Who has never heard of the group gives none: an id under which nothing was ever
-    /// promised is worth nothing to a candidate, and the same bytes may come from a node that has forgotten.
+    /// Handles vote and pre-vote requests. A member with an empty log never votes, because it cannot be distinguished
+    /// from one that has lost its log.
     pub(crate) async fn answer_vote(&self, body: &Bytes, before_the_vote: bool) -> Result<Bytes, PeerError> {
         let candidacy = Candidacy::from_body(body).map_err(refused)?;
         self.check_meant(candidacy.to)?;
         if !self.is_initialized().await.map_err(PeerError::Refused)? {
-            return Err(PeerError::Refused("it has no log to vote with".into()));
+            return Err(PeerError::Refused("the member has no log yet and cannot vote".into()));
         }
         let request = candidacy.request();
         let response = if before_the_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
         Ok(Ballot::from(response.map_err(stopped)?).to_body())
     }
 
-    /// Hears who is to lead next.
+    /// Handles a leadership transfer.
     pub(crate) async fn answer_transfer(&self, body: &Bytes) -> Result<Bytes, PeerError> {
         let handover = Handover::from_body(body).map_err(refused)?;
         self.check_meant(handover.to)?;
@@ -47,12 +47,12 @@ impl Raft {
         Ok(Heard { accepted }.to_body())
     }
 
-    /// Refuses what is meant for another member.
+    /// Rejects a request addressed to another member.
     pub(crate) fn check_meant(&self, to: u64) -> Result<(), PeerError> {
         if to == self.id {
             Ok(())
         } else {
-            Err(PeerError::Refused(format!("member {to} was meant, this is {}", self.id)))
+            Err(PeerError::Refused(format!("the request is for member {to}, but this is member {}", self.id)))
         }
     }
 }

@@ -1,8 +1,8 @@
-//! What Raft keeps in the operation log, as bytes. Described in `docs/formats/raft.md`.
+//! The encoding of Raft's state in the operation log. Specified in `docs/formats/raft.md`.
 //!
 //! ```text
 //! entry       version (1) | kind (1) | term (8) | index (8) | blank: nothing; batch or membership: CBOR
-//! everything else (vote, committed, purged, mark)       version (1) | CBOR with numbered fields
+//! everything else (vote, committed, purged, checkpoint)       version (1) | CBOR with numbered fields
 //! ```
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -13,30 +13,29 @@ use minicbor::{Decode, Encode};
 /// The version that this release writes, and the newest that it reads.
 const VERSION: u8 = 1;
 
-/// How many bytes stand before an entry's payload.
 pub(crate) const ENTRY_HEAD_BYTES: usize = 18;
 
-/// The most voters and learners of one group.
+/// Maximum number of voters and learners in a group.
 pub(crate) const MEMBERS_MAX: usize = 64;
 
-/// How many earlier marks are remembered, so that the log behind the newest can be kept as history and cut at them.
+/// Maximum number of purge points in a checkpoint.
 pub(crate) const CHECKPOINTS_MAX: usize = 256;
 
-/// Bytes of the log that make no sense here. None of them can be passed over: the node stops and names them.
+/// A log record cannot be decoded. Records are never skipped, so the node stops.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// A newer release wrote it: start that release, or a newer one.
-    #[error("a {what} of format version {found}, this release reads up to {VERSION}")]
+    #[error("{what} has format version {found}, but this release reads only up to {VERSION}; start a newer release")]
     Newer {
-        /// What was read.
+        /// The kind of record.
         what: &'static str,
         /// The version found.
         found: u8,
     },
-    /// Not what was written: the copies of the log were checked before, so this is a defect.
-    #[error("a {what} that makes no sense: {reason}")]
+    /// The record is invalid although it passed the log's checksums, which indicates a bug.
+    #[error("malformed {what}: {reason}")]
     Malformed {
-        /// What was read.
+        /// The kind of record.
         what: &'static str,
         /// What is wrong with it.
         reason: String,
@@ -47,46 +46,40 @@ fn malformed(what: &'static str, reason: impl ToString) -> FormatError {
     FormatError::Malformed { what, reason: reason.to_string() }
 }
 
-/// A place in the log: which leader's term wrote it, and where.
+/// The term and index of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(crate) struct Position {
-    /// The term.
     #[n(0)]
     pub(crate) term: u64,
-    /// The index.
     #[n(1)]
     pub(crate) index: u64,
 }
 
-/// What an entry carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum EntryKind {
-    /// Nothing: a leader's first.
+    /// A new leader's first entry.
     Blank = 0,
-    /// A batch of operations.
     Batch = 1,
-    /// Who votes.
     Membership = 2,
 }
 
-/// An empty entry of a batch, to which the batch's bytes are appended; its head is filled in when the log gives it a
-/// place.
+/// Returns a buffer with space for the header. Append the payload; the header is filled in when the entry gets its
+/// position.
 pub(crate) fn begin_entry(capacity: usize) -> Vec<u8> {
     let mut frame = Vec::with_capacity(ENTRY_HEAD_BYTES + capacity);
     frame.resize(ENTRY_HEAD_BYTES, 0);
     frame
 }
 
-/// Whether an entry has its head already, as those have that another voter sends.
+/// Whether an entry already has its header, as replicated entries do.
 pub(super) fn is_finished(frame: &[u8]) -> bool {
     frame.first() == Some(&VERSION)
 }
 
-/// Writes the head of an entry in front of its payload. In place, unless somebody else holds the bytes; and not at all
-/// where it stands there already, as in entries that come from another voter.
+/// Fills in an entry's header, in place unless the buffer is shared. Does nothing if the header is already correct.
 pub(crate) fn finish_entry(frame: Bytes, kind: EntryKind, position: Position) -> Bytes {
-    assert!(frame.len() >= ENTRY_HEAD_BYTES, "an entry begins with room for its head");
+    assert!(frame.len() >= ENTRY_HEAD_BYTES, "an entry must have space for its header");
     if read_entry_head(&frame).is_ok_and(|found| found == (kind, position)) {
         return frame;
     }
@@ -99,24 +92,24 @@ pub(crate) fn finish_entry(frame: Bytes, kind: EntryKind, position: Position) ->
     frame.freeze()
 }
 
-/// The head of an entry that was read. Its payload is what follows.
+/// Decodes an entry's header.
 pub(crate) fn read_entry_head(frame: &[u8]) -> Result<(EntryKind, Position), FormatError> {
     let what = "log entry";
-    let head = frame.first_chunk::<ENTRY_HEAD_BYTES>().ok_or_else(|| malformed(what, "cut short"))?;
+    let head = frame.first_chunk::<ENTRY_HEAD_BYTES>().ok_or_else(|| malformed(what, "truncated header"))?;
     let [version, kind, t0, t1, t2, t3, t4, t5, t6, t7, i0, i1, i2, i3, i4, i5, i6, i7] = *head;
     check_version(what, version)?;
     let kind = match kind {
         0 => EntryKind::Blank,
         1 => EntryKind::Batch,
         2 => EntryKind::Membership,
-        other => return Err(malformed(what, format!("kind {other}"))),
+        other => return Err(malformed(what, format!("unknown kind {other}"))),
     };
     let position = Position {
         term: u64::from_be_bytes([t0, t1, t2, t3, t4, t5, t6, t7]),
         index: u64::from_be_bytes([i0, i1, i2, i3, i4, i5, i6, i7]),
     };
     if kind == EntryKind::Blank && frame.len() != ENTRY_HEAD_BYTES {
-        return Err(malformed(what, "bytes behind a blank one"));
+        return Err(malformed(what, "blank entry with a payload"));
     }
     Ok((kind, position))
 }
@@ -132,15 +125,12 @@ fn check_version(what: &'static str, version: u8) -> Result<(), FormatError> {
 /// An entry's payload.
 #[derive(Debug)]
 pub(crate) enum KeptEntry<'a> {
-    /// Nothing.
     Blank,
-    /// An encoded batch.
     Batch(&'a [u8]),
-    /// Who takes part.
     Membership(KeptMembership),
 }
 
-/// An entry as it is kept, read whole.
+/// Decodes a stored entry. A batch is left encoded.
 pub(crate) fn kept_entry(frame: &[u8]) -> Result<(Position, KeptEntry<'_>), FormatError> {
     let (kind, position) = read_entry_head(frame)?;
     let payload = &frame[ENTRY_HEAD_BYTES..];
@@ -152,52 +142,49 @@ pub(crate) fn kept_entry(frame: &[u8]) -> Result<(Position, KeptEntry<'_>), Form
     Ok((position, entry))
 }
 
-/// Something that is kept as a version and CBOR.
+/// A record stored as a version byte followed by CBOR.
 pub(crate) trait Kept: Encode<()> + for<'b> Decode<'b, ()> {
-    /// What a person calls it.
+    /// The name used in error messages.
     const WHAT: &'static str;
 
-    /// What must hold of it beyond its shape.
+    /// Checks invariants that decoding does not enforce.
     fn check(&self) -> Result<(), String> {
         Ok(())
     }
 
-    /// The persisted form.
     fn to_bytes(&self) -> Bytes {
         let mut bytes = vec![VERSION];
-        minicbor::encode(self, &mut bytes).expect("a vector takes every byte");
+        minicbor::encode(self, &mut bytes).expect("writing to a Vec cannot fail");
         bytes.into()
     }
 
-    /// The inverse of [`Self::to_bytes`]; refuses what is newer, cut short or followed by more.
+    /// The inverse of [`Self::to_bytes`]. Rejects newer versions, truncated input and trailing bytes.
     fn from_bytes(bytes: &[u8]) -> Result<Self, FormatError> {
         let (&version, body) = bytes.split_first().ok_or_else(|| malformed(Self::WHAT, "empty"))?;
         check_version(Self::WHAT, version)?;
         Self::read(body)
     }
 
-    /// Reads the CBOR alone: inside an entry the version stands in the head.
+    /// Decodes the CBOR without a version byte. In an entry the version is in the header.
     fn read(body: &[u8]) -> Result<Self, FormatError> {
         let mut decoder = minicbor::Decoder::new(body);
         let value: Self = decoder.decode().map_err(|error| malformed(Self::WHAT, error))?;
         if decoder.position() != body.len() {
-            return Err(malformed(Self::WHAT, "bytes behind its end"));
+            return Err(malformed(Self::WHAT, "trailing bytes"));
         }
         value.check().map_err(|reason| malformed(Self::WHAT, reason))?;
         Ok(value)
     }
 }
 
-/// Whom this voter has voted for.
+/// This member's current vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct KeptVote {
-    /// In which term.
     #[n(0)]
     pub(crate) term: u64,
-    /// Whom.
     #[n(1)]
     pub(crate) voted_for: u64,
-    /// Whether that one is known to have won.
+    /// Whether the candidate is known to have won.
     #[n(2)]
     pub(crate) committed: bool,
 }
@@ -206,10 +193,9 @@ impl Kept for KeptVote {
     const WHAT: &'static str = "vote";
 }
 
-/// Up to where the log is known to be committed, or up to where it was purged.
+/// The last committed or last purged entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct KeptPosition {
-    /// The last entry meant.
     #[n(0)]
     pub(crate) last: Position,
 }
@@ -218,13 +204,13 @@ impl Kept for KeptPosition {
     const WHAT: &'static str = "log position";
 }
 
-/// Who votes and who learns.
+/// The voters and learners of the group.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct KeptMembership {
-    /// The sets of voters, of which a majority each decides: one, or two while they change.
+    /// One set of voters, or two during joint consensus. A quorum is a majority of each.
     #[n(0)]
     pub(crate) voters: Vec<Vec<u64>>,
-    /// All members, learners included, and the nodes that they run on.
+    /// All members, including learners.
     #[n(1)]
     pub(crate) members: Vec<Member>,
 }
@@ -237,13 +223,11 @@ impl KeptMembership {
     }
 }
 
-/// One member of the group.
+/// A member id and the node that it runs on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Member {
-    /// The id under which it votes.
     #[n(0)]
     pub(crate) id: u64,
-    /// The node that it runs on.
     #[n(1)]
     pub(crate) node: NodeId,
 }
@@ -257,47 +241,47 @@ impl Kept for KeptMembership {
         }
         let known = |id: &u64| self.members.iter().any(|member| member.id == *id);
         match self.voters.iter().flatten().find(|id| !known(id)) {
-            Some(stranger) => Err(format!("voter {stranger} is no member")),
+            Some(stranger) => Err(format!("voter {stranger} is not a member")),
             None => Ok(()),
         }
     }
 }
 
-/// A mark of the past at which the log can be cut.
+/// The position of an earlier flush, up to which the log can be purged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Checkpoint {
-    /// The last entry in that mark's runs.
+    /// The last entry included in that flush.
     #[n(0)]
     pub(crate) last: Position,
-    /// The leader's calendar there.
+    /// The quorum-confirmed time at that entry.
     #[n(1)]
     pub(crate) time: WallTime,
-    /// How many bytes of entries there had been, from the beginning of the log.
+    /// Total bytes of entries since the log was created.
     #[n(2)]
     pub(crate) log_bytes: u64,
 }
 
-/// What is applied, beside the rows: everything that a start needs to go on behind a set of runs.
+/// The state, other than the rows, that a restart needs to resume from a set of runs.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub(crate) struct AppliedState {
-    /// The last entry that is in the rows; none before the first.
+    /// The last applied entry, if any.
     #[n(0)]
     pub(crate) last: Option<Position>,
-    /// The newest membership among the applied entries, and where it stands.
+    /// The latest applied membership and its position.
     #[n(1)]
     pub(crate) membership: Option<(Position, KeptMembership)>,
-    /// blake3 over the hash before, the index and the effects of each entry in turn: voters compare it, and a simulation
-    /// that runs twice.
+    /// The state hash: a BLAKE3 chain over the index and effects of every entry. Compared between members, and between
+    /// runs of a simulation.
     #[cbor(n(2), with = "minicbor::bytes")]
     pub(crate) effects_hash: [u8; 32],
     /// The time of the last batch. The leader never assigns an earlier one.
     #[n(3)]
     pub(crate) time: WallTime,
-    /// How many bytes of entries there have been, from the beginning of the log.
+    /// Total bytes of entries since the log was created.
     #[n(4)]
     pub(crate) log_bytes: u64,
-    /// The time that the leader was sure of then, where that is another one.
+    /// The quorum-confirmed time of the last batch, if it differs from `time`.
     #[n(5)]
     pub(crate) sure: Option<WallTime>,
 }
@@ -309,23 +293,20 @@ impl Default for AppliedState {
 }
 
 impl AppliedState {
-    /// The time that the leader was sure of.
     pub(crate) fn sure_time(&self) -> WallTime {
         self.sure.unwrap_or(self.time)
     }
 }
 
-/// The newest set of runs, and what was applied when they were cut.
+/// A checkpoint: the current set of runs and the applied state at their index.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub(crate) struct Mark {
-    /// The encoded set of runs.
     #[n(0)]
     pub(crate) run_set: ByteVec,
-    /// What was applied.
     #[n(1)]
     pub(crate) applied: AppliedState,
-    /// Earlier marks behind which the log still stands, oldest first.
+    /// The purge points within the retained log, oldest first.
     #[n(2)]
     pub(crate) checkpoints: Vec<Checkpoint>,
 }
@@ -338,10 +319,10 @@ impl Kept for Mark {
             membership.check()?;
         }
         if self.checkpoints.len() > CHECKPOINTS_MAX {
-            return Err(format!("{} checkpoints", self.checkpoints.len()));
+            return Err(format!("too many purge points: {}", self.checkpoints.len()));
         }
         let ordered = self.checkpoints.windows(2).all(|pair| pair[0].last.index < pair[1].last.index);
-        if ordered { Ok(()) } else { Err("checkpoints out of order".into()) }
+        if ordered { Ok(()) } else { Err("purge points are out of order".into()) }
     }
 }
 

@@ -1,8 +1,9 @@
-//! The leader's newest mark on its way to a member that lacks log which is gone: the leader asks again and again until the
-//! member has fetched the runs and taken them, so that no call is long and a lost one costs nothing.
+//! Installs the leader's latest checkpoint as a snapshot on a member whose missing entries have been purged. The leader
+//! repeats its offer until the member has fetched and installed the runs, so every RPC is short and a lost one costs
+//! nothing.
 //!
 //! ```text
-//! leader: here is my mark -> member: fetching ... -> leader: here is my mark -> member: installed
+//! leader: offer -> member: Fetching ... -> leader: offer -> member: Installed
 //! ```
 
 use std::sync::Arc;
@@ -27,28 +28,27 @@ use crate::peers::PeerError;
 use crate::view::RowsAt;
 use crate::wire::{Message, WireError};
 
-/// A leader's mark.
+/// The leader's offer of its latest checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Offer {
-    /// The member that is meant.
+    /// The target member.
     #[n(0)]
     pub(crate) to: u64,
-    /// The leader's id.
+    /// The leader's member id.
     #[n(1)]
     pub(crate) from: u64,
-    /// The node that it runs on, where the runs are.
+    /// The leader's node, from which the runs are fetched.
     #[n(2)]
     pub(crate) node: NodeId,
-    /// Its vote.
     #[n(3)]
     pub(super) vote: KeptVote,
-    /// The mark, as it is kept.
+    /// The encoded checkpoint.
     #[n(4)]
     mark: ByteVec,
 }
 
 impl Message for Offer {
-    const WHAT: &'static str = "offer of runs";
+    const WHAT: &'static str = "snapshot offer";
 }
 
 impl Offer {
@@ -56,37 +56,36 @@ impl Offer {
         Self { to, from, node, vote, mark: mark.to_vec().into() }
     }
 
-    /// What it offers, checked as a whole.
+    /// Decodes and validates the checkpoint.
     pub(crate) fn read(&self) -> Result<(Mark, RunSet), WireError> {
         let mark = Mark::from_bytes(&self.mark).map_err(Self::malformed)?;
         let set = RunSet::decode(&mark.run_set).map_err(Self::malformed)?;
         if mark.applied.last.map(|last| last.index) != Some(set.index().0) {
-            return Err(Self::malformed("a mark that does not name the rows at its index"));
+            return Err(Self::malformed("checkpoint and run set are at different indexes"));
         }
         Ok((mark, set))
     }
 }
 
-/// How far the member is.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum OfferReply {
-    /// It fetches; so many bytes have come.
+    /// The transfer is in progress; this many bytes have arrived.
     #[n(0)]
     Fetching(#[n(0)] u64),
-    /// Its rows are the mark's, or were newer; this is its vote.
+    /// The snapshot is installed, or the member's rows were already newer. Carries the member's vote.
     #[n(1)]
     Installed(#[n(0)] KeptVote),
-    /// It could not fetch them. Offer the newest mark there is by then.
+    /// The transfer failed. The leader should offer its latest checkpoint again.
     #[n(2)]
     Failed(#[n(0)] String),
 }
 
 impl Message for OfferReply {
-    const WHAT: &'static str = "reply to an offer of runs";
+    const WHAT: &'static str = "snapshot offer response";
 }
 
 impl Raft {
-    /// Takes an offer whose runs have all come.
+    /// Installs a snapshot whose runs have all been fetched.
     pub(crate) async fn install(&self, offer: &Offer, mark: &Mark) -> Result<OfferReply, PeerError> {
         let meta = SnapshotMeta {
             last_log_id: mark.applied.last.map(LogId::from),
@@ -99,7 +98,7 @@ impl Raft {
     }
 }
 
-/// Makes runs that have come the rows of this node.
+/// Replaces this node's rows with fetched runs.
 #[derive(Debug, Clone)]
 pub(crate) struct Installer {
     pub(crate) places: cairn_core::follow::Receiver<crate::config::RunPlaces>,
@@ -108,27 +107,26 @@ pub(crate) struct Installer {
     pub(crate) applied: Arc<Applied>,
     pub(crate) log: cairn_oplog::OpLog,
     pub(crate) newest: NewestMark,
-    /// Held during a compaction or an installation. Taken before the turn.
+    /// Held during a compaction or an installation. Acquired before `checkpoint_lock`.
     pub(crate) compacting: Arc<Mutex<()>>,
-    /// Held while runs are cut or installed, and until the log has acknowledged the mark.
+    /// Held during a flush or an installation, until the log has acknowledged the checkpoint.
     pub(crate) turn: Arc<Mutex<()>>,
 }
 
 impl Installer {
-    /// The runs are open before the mark is in the log, and the mark is in the log before anything is read from them: a start
-    /// finds either the old rows or the new ones, and the files of both are there, because what no mark names any more is
-    /// removed later.
+    /// Opens the runs, then logs the checkpoint, and only then serves reads from them. After a crash, startup finds
+    /// either the old or the new checkpoint with all its files, because unreferenced runs are deleted later.
     pub(super) async fn install(&self, mark: Mark) -> Result<(), NodeFailure> {
         let _compacting = self.compacting.lock().await;
         let _turn = self.turn.lock().await;
-        let last = mark.applied.last.expect("an offer was checked to have an index");
+        let last = mark.applied.last.expect("a validated offer has an index");
         let failed =
             |reason: &dyn std::fmt::Display| NodeFailure::Rows { index: last.index, reason: reason.to_string() };
         let set = RunSet::decode(&mark.run_set).map_err(|error| failed(&error))?;
         let (rows, directories) = (self.rows.clone(), self.places.borrow().directories.clone());
         let open = self.config.work.run(move || rows.open_set(&set, &directories)).await;
         let open = open.map_err(|error| failed(&error))?;
-        // The log in front of it is not here, so this is where it begins.
+        // This node has no entries before the snapshot, so its log starts here.
         let mark = mark.alone();
         let record = cairn_oplog::LogRecord::Mark { payload: mark.to_bytes() };
         let acknowledged = self.log.append(vec![record]).map_err(|error| NodeFailure::Log(error.to_string()))?;
@@ -137,13 +135,13 @@ impl Installer {
         let entries = entries_of(&RowsAt(self.rows.view()), &self.config).map_err(|error| failed(&error))?;
         self.applied.raised(entries);
         self.newest.set(Arc::new(mark));
-        tracing::info!(index = last.index, "the rows are the leader's runs now");
+        tracing::info!(index = last.index, "installed a metadata snapshot from the leader");
         Ok(())
     }
 }
 
 impl Mark {
-    /// The same mark, in front of which there is no log.
+    /// Drops all purge points except the checkpoint's own.
     fn alone(mut self) -> Self {
         let own = |last: Position| move |checkpoint: &super::format::Checkpoint| checkpoint.last == last;
         if let Some(last) = self.applied.last {
@@ -169,12 +167,12 @@ mod tests {
     }
 
     #[test]
-    fn an_offer_comes_back_and_is_checked() {
+    fn offer_round_trips_and_is_validated() {
         let vote = KeptVote { term: 2, voted_for: 1, committed: true };
         let offer = |mark: &Mark| Offer::new(9, (1, NodeId(4)), vote, &mark.to_bytes());
         let read = Offer::from_body(&offer(&mark(7)).to_body()).unwrap();
         assert_eq!(read, offer(&mark(7)));
-        // The set is of index 0.
+        // The run set is at index 0, but the checkpoint is at 7.
         assert!(read.read().is_err());
         for reply in [OfferReply::Fetching(7), OfferReply::Installed(vote), OfferReply::Failed("gone".into())] {
             assert_eq!(OfferReply::from_body(&reply.to_body()).unwrap(), reply);

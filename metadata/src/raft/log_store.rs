@@ -1,8 +1,8 @@
-//! Raft's log, kept in the operation log.
+//! Implements openraft's log storage on the operation log.
 //!
-//! Everything that Raft must not find reordered after a crash goes into the one sequence of the operation log: votes,
-//! appends, truncations, purges. So a vote is never lost behind an entry of its term, whatever the drives do. An append
-//! is queued and answered when its group is acknowledged; nothing here waits for a disk except a vote, whose caller must.
+//! Votes, appends, truncations and purges all go into the operation log's single sequence, so a crash cannot reorder
+//! them. In particular, an entry never survives without the vote of its term. An append is queued and its callback runs
+//! when its group commit is acknowledged. Only saving a vote waits for the disk, as Raft requires.
 //!
 //! ```text
 //! append -> [committed?, append] -> operation log -> group acknowledged -> callback
@@ -35,10 +35,10 @@ use crate::foresight::Foresight;
 use crate::tasks::Tasks;
 use crate::wire::PAYLOAD_BYTES_MAX;
 
-/// The most bytes of entries that are read at once.
+/// Maximum bytes of entries per read.
 const READ_BYTES_MAX: usize = 4 << 20;
 
-/// Raft's log. One task writes it; its readers are clones of what they need.
+/// Raft's log. It has a single writer; readers use [`LogReader`].
 #[derive(Debug)]
 pub(super) struct LogStore {
     reader: LogReader,
@@ -47,25 +47,25 @@ pub(super) struct LogStore {
     purged: Option<Position>,
     last: Option<Position>,
     committed: Option<Position>,
-    /// What is known to be committed and not yet said: it travels in front of the next append, so that it costs no group
-    /// of its own. A start elects a leader before it serves, so what it lacks is only found again a moment later.
+    /// A commit index that is not yet logged. It is written with the next append, so that it needs no group commit of
+    /// its own. Losing it is harmless: after a restart, a leader is elected before anything is served and
+    /// re-establishes it.
     committed_unsaid: Option<Position>,
     watched: Watched,
 }
 
-/// Who is told of what is written.
+/// Components that take part in each write.
 #[derive(Debug)]
 pub(super) struct Watched {
-    /// Of votes and memberships, before.
+    /// Invalidated before a vote or membership is written.
     pub(super) alone: Alone,
-    /// Of entries that were proposed here, as soon as they are on their way.
+    /// Receives locally proposed entries as soon as they are queued.
     pub(super) foresight: Arc<Foresight>,
     /// Consulted before each append, which is delayed while the log is filling its share of a reserve.
     pub(super) reserves: Option<Arc<cairn_journal::files::reserve::Reserves>>,
 }
 
 impl LogStore {
-    /// Over a log that was opened, and what it holds.
     pub(super) async fn open(
         log: OpLog,
         recovered: &Recovered,
@@ -91,7 +91,7 @@ impl LogStore {
         &self.reader.log
     }
 
-    /// Queues records, once there is room. The callback hears when they are durable; the node stops when they cannot be.
+    /// Queues records, waiting for queue capacity. `done` runs when they are durable. A write failure stops the node.
     async fn queue(
         &self,
         records: Vec<LogRecord>,
@@ -106,14 +106,15 @@ impl LogStore {
             failure.fail(NodeFailure::Log(error.to_string()));
             io::Error::other(error)
         };
-        // Raft is the only one who writes much, and it waits here; so whoever else writes leaves room.
+        // Raft is the only high-volume writer, so backpressure here leaves capacity for the others.
         self.log().room().await;
         let failed = stop.clone();
         self.log().append_with(records, move |result| done(result.map_err(failed))).map_err(stop)
     }
 }
 
-/// An entry as it is kept. What was read from the log, here or on another voter, is handed on as it is.
+/// Encodes an entry for storage. An entry that was read from a log, here or on another member, is passed through
+/// unchanged.
 pub(super) fn frame(entry: Entry) -> (Position, Bytes) {
     let position = Position::from(entry.log_id);
     let (kind, frame) = match entry.payload {
@@ -121,20 +122,18 @@ pub(super) fn frame(entry: Entry) -> (Position, Bytes) {
         EntryPayload::Normal(EncodedBatch(frame)) => (EntryKind::Batch, frame),
         EntryPayload::Membership(membership) => {
             let mut frame = begin_entry(64);
-            minicbor::encode(to_kept(&membership), &mut frame).expect("a vector takes every byte");
+            minicbor::encode(to_kept(&membership), &mut frame).expect("writing to a Vec cannot fail");
             (EntryKind::Membership, frame.into())
         }
     };
     (position, finish_entry(frame, kind, position))
 }
 
-/// The log was opened, but not what Raft kept in it.
+/// The operation log was opened, but Raft's state in it cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OpenError {
-    /// It makes no sense to this release.
     #[error(transparent)]
     Format(#[from] FormatError),
-    /// It cannot be read.
     #[error(transparent)]
     Read(#[from] OpLogError),
 }
@@ -160,9 +159,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.watched.alone.writes();
         let kept = KeptVote::from(vote);
         let (done, acknowledged) = oneshot::channel();
-        // Raft may have stopped waiting; then it needs no answer.
         self.queue(vec![LogRecord::Vote { payload: kept.to_bytes() }], move |result| drop(done.send(result))).await?;
-        acknowledged.await.map_err(|_| io::Error::other("the operation log ended without an answer"))??;
+        acknowledged.await.map_err(|_| io::Error::other("the operation log closed before acknowledging the vote"))??;
         *self.reader.vote.lock().unwrap_or_else(PoisonError::into_inner) = Some(kept);
         Ok(())
     }
@@ -174,7 +172,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        // What was said may lie behind the last entry only if that entry was lost, which the log excludes.
+        // This could exceed the last entry only if an acknowledged entry had been lost, which the log rules out.
         Ok(self.committed.map(LogId::from))
     }
 
@@ -195,10 +193,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             return Ok(());
         };
         let next = self.last.map_or(0, |last| last.index + 1);
-        assert_eq!(first.0.index, next, "entries follow one another");
+        assert_eq!(first.0.index, next, "entries must be consecutive");
         let first_index = first.0.index;
         self.last = Some(last.0);
-        // Of what another voter sends nobody here waits for the answers, and that one waits for these drives.
+        // Do not speculate on replicated entries: no local caller waits for their outcomes, and the leader is waiting
+        // for this write.
         let own = (proposed_here && framed.len() == 1).then(|| first.1.clone());
         let mut records = Vec::with_capacity(2);
         if let Some(last) = self.committed_unsaid.take() {
@@ -221,7 +220,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         self.last = last.map(Position::from);
         let from_index = self.last.map_or(0, |last| last.index + 1);
-        // Whatever is appended next lies behind this in the same sequence, so nobody has to wait.
+        // Later appends follow this record in the same sequence, so there is no need to wait.
         self.queue(vec![LogRecord::Truncate { from_index }], drop).await
     }
 
@@ -240,19 +239,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 }
 
-/// Reads Raft's log.
 #[derive(Debug, Clone)]
 pub(super) struct LogReader {
     log: OpLog,
     vote: Arc<Mutex<Option<KeptVote>>>,
-    /// Where nothing can be written: what a lone voter says to itself so that it may answer.
+    /// In read-only mode, the entries that a sole voter keeps in memory so that it can serve reads.
     unwritten: Option<Unwritten>,
     failure: Failure,
 }
 
 impl LogReader {
-    /// Raft ends with any error of its log, and does not say why. An entry that no drive has whole is the log's failure: another
-    /// start looks whether somebody else has it.
+    /// Raft stops on any log error without reporting the cause. An entry with no intact copy is therefore recorded as a
+    /// log failure here, so that the next startup can try to recover it from another member.
     fn ends(&self, error: OpLogError) -> io::Error {
         if let OpLogError::Unreadable { .. } = &error {
             self.failure.fail(NodeFailure::Log(error.to_string()));
@@ -272,10 +270,10 @@ impl LogReader {
                 true => self.log.read(next..end, READ_BYTES_MAX).await.map_err(|error| self.ends(error))?,
                 false => said,
             };
-            assert!(!frames.is_empty(), "a read that succeeds brings an entry");
+            assert!(!frames.is_empty(), "a successful read returns at least one entry");
             for frame in frames {
                 let entry = read_entry(frame).map_err(io::Error::other)?;
-                assert_eq!(entry.index(), next, "an entry stands where it was written");
+                assert_eq!(entry.index(), next, "an entry's index must match its position in the log");
                 entries.push(entry);
                 next += 1;
             }
@@ -284,7 +282,7 @@ impl LogReader {
     }
 }
 
-/// The inverse of [`frame`]. A batch is not looked into.
+/// The inverse of [`frame`]. A batch is left encoded.
 pub(super) fn read_entry(frame: Bytes) -> Result<Entry, FormatError> {
     let (kind, position) = read_entry_head(&frame)?;
     let payload = match kind {
@@ -318,13 +316,13 @@ impl RaftLogReader<TypeConfig> for LogReader {
         self.read(start..end).await
     }
 
-    // What one message to another voter carries. Entries that are gone by now were truncated or purged while somebody
-    // meant to send them: the voter does not lead any more, or sends its runs. Raft finds that out by itself.
+    // Reads the entries for one AppendEntries request. They may have been truncated or purged in the meantime, if this
+    // voter lost leadership or must send a snapshot. Raft detects both cases by itself.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         match self.log.read(start..end, PAYLOAD_BYTES_MAX).await {
             Ok(frames) => frames.into_iter().map(|frame| read_entry(frame).map_err(io::Error::other)).collect(),
             Err(OpLogError::NotThere { index }) => {
-                tracing::debug!(index, "an entry that was to be sent is gone");
+                tracing::debug!(index, "an entry to replicate is no longer in the log");
                 Ok(Vec::new())
             }
             Err(error) => Err(self.ends(error)),

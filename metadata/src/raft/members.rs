@@ -1,9 +1,9 @@
-//! Who takes part, and how that changes: one change at a time, through a joint membership where voters change, so that no
-//! two majorities of before and after can decide apart from each other.
+//! Raft membership changes. Only one runs at a time, and changes to the voters use joint consensus, so that the old and
+//! new majorities cannot decide independently.
 //!
 //! ```text
-//! (admitted, an id) --Learn--> learner, is sent the log --Seat, once caught up--> voter --Leave--> (nobody)
-//!                                       ^-----------------Unseat------------------+
+//! (admitted) --AddLearner--> learner --Promote, once caught up--> voter --Remove--> (removed)
+//!                               ^-------------Demote----------------+
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,70 +20,70 @@ use openraft_rt::Instant as _;
 use super::type_config::Voter;
 use super::{MEMBERS_MAX, Raft};
 
-/// A change of who takes part.
+/// A membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum MemberChange {
-    /// A new member is sent the log, and does not vote.
+    /// Adds a member that receives the log but does not vote.
     #[n(0)]
     Learn {
-        /// The id that it was admitted under.
+        /// The member id.
         #[n(0)]
         member: u64,
-        /// Where it runs.
+        /// The node that it runs on.
         #[n(1)]
         node: NodeId,
     },
-    /// A member votes from now on, in place of any other member of its node. It must have caught up.
+    /// Makes a caught-up learner a voter, replacing any other voter on its node.
     #[n(1)]
     Seat {
-        /// Which one.
+        /// The member id.
         #[n(0)]
         member: u64,
     },
-    /// A member is sent the log as before, and votes no more.
+    /// Makes a voter a learner.
     #[n(3)]
     Unseat {
-        /// Which one.
+        /// The member id.
         #[n(0)]
         member: u64,
     },
-    /// A member takes part no more. A leader that leaves hands the lead over.
+    /// Removes a member. A leader that is removed transfers leadership.
     #[n(2)]
     Leave {
-        /// Which one.
+        /// The member id.
         #[n(0)]
         member: u64,
     },
 }
 
-/// A member, as a voter sees it.
+/// The status of a member, as seen by this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// The id that it was admitted under.
+    /// The member id.
     pub member: u64,
-    /// Where it runs.
+    /// The node that it runs on.
     pub node: NodeId,
     /// Whether it votes.
     pub votes: bool,
-    /// Up to where its log is known to be the leader's. Only the leader knows.
+    /// The last index known to be replicated to it. Only the leader knows this.
     pub matched: Option<LogIndex>,
 }
 
-/// Why members are as they were, as far as is known.
+/// Why a membership change did not complete.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, thiserror::Error)]
 pub(crate) enum ChangeRefused {
-    /// Ask the leader.
+    /// Retry on the leader.
     #[n(0)]
-    #[error("this voter does not lead")]
+    #[error("this member is not the leader")]
     NotLeader,
-    /// It cannot be done, or not now: another change is under way, the member is unknown, it has not caught up.
+    /// Not possible now: another change is in progress, or the member is unknown or has not caught up.
     #[n(1)]
     #[error("{0}")]
     Refused(#[n(0)] String),
 }
 
 impl Raft {
-    /// All members of the newest membership that this voter has.
+    /// The members in this node's latest membership.
     pub(crate) fn members(&self) -> Vec<MemberStatus> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -98,7 +98,7 @@ impl Raft {
         metrics.membership_config.nodes().map(member).collect()
     }
 
-    /// How long ago each other member last answered this one, if it leads.
+    /// On the leader, the time since each other member last responded.
     pub(crate) fn heard(&self) -> BTreeMap<u64, Duration> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -106,23 +106,22 @@ impl Raft {
         others.filter_map(|(member, heard)| Some((*member, heard.as_ref()?.elapsed()))).collect()
     }
 
-    /// How long ago the leader was heard of, if this member does not lead.
+    /// On a follower, the time since the last message from the leader.
     pub(crate) fn leader_heard(&self) -> Option<Duration> {
         let heard = *self.leader_heard.lock().unwrap_or_else(PoisonError::into_inner);
         heard.filter(|_| !self.leads()).map(|heard| heard.elapsed())
     }
 
-    /// Makes a change, if this voter leads. Making it again changes nothing. `patience` is how long a member may take to
-    /// catch up.
+    /// Makes a change if this member is the leader. Idempotent. `timeout` limits the wait for a learner to catch up.
     pub(crate) async fn change_members(&self, change: MemberChange, patience: Duration) -> Result<(), ChangeRefused> {
         let members = self.members();
         let known = |id: u64| members.iter().find(|status| status.member == id);
-        // Whoever gives up a vote alone is still sent the log.
+        // A demoted voter stays in the group as a learner.
         let retain = matches!(change, MemberChange::Unseat { .. });
         let change = match change {
             MemberChange::Learn { member, .. } if known(member).is_some() => return Ok(()),
             MemberChange::Learn { .. } if members.len() >= MEMBERS_MAX => {
-                return Err(ChangeRefused::Refused(format!("there are {MEMBERS_MAX} members")));
+                return Err(ChangeRefused::Refused(format!("the group already has the maximum of {MEMBERS_MAX} members")));
             }
             MemberChange::Learn { member, node } => ChangeMembers::AddNodes(BTreeMap::from([(member, Voter { node })])),
             MemberChange::Seat { member } => {
@@ -157,7 +156,7 @@ impl Raft {
         match self.raft.change_membership(change, retain).await {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => Err(match error {
-                ChangeMembershipError::InProgress(_) => ChangeRefused::Refused("another change is under way".into()),
+                ChangeMembershipError::InProgress(_) => ChangeRefused::Refused("another membership change is in progress".into()),
                 other => ChangeRefused::Refused(other.to_string()),
             }),
             Err(RaftError::APIError(ClientWriteError::PreconditionFailed(error))) => {
@@ -168,12 +167,13 @@ impl Raft {
         }
     }
 
-    /// Hands the lead to another voter. What comes of it shows in who leads.
+    /// Starts a leadership transfer without waiting for the result.
     pub(crate) async fn transfer(&self, to: u64) -> Result<(), String> {
         self.raft.trigger().transfer_leader(to).await.map_err(|error| error.to_string())
     }
 
-    /// Waits until a member has what the log holds now. A voter that lags would be counted on before it can be.
+    /// Waits until a member has replicated the current end of the log. Promoting a lagging member would weaken the
+    /// quorum.
     async fn caught_up(&self, member: u64, patience: Duration) -> Result<(), ChangeRefused> {
         let wanted = self.last_index();
         let mut metrics = self.raft.metrics();
@@ -196,5 +196,5 @@ impl Raft {
 }
 
 fn unknown(member: u64) -> ChangeRefused {
-    ChangeRefused::Refused(format!("there is no member {member}"))
+    ChangeRefused::Refused(format!("member {member} does not exist"))
 }

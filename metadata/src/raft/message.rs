@@ -1,4 +1,4 @@
-//! What voters say to each other, in our own words and in openraft's.
+//! The wire format of Raft RPCs, and conversions to and from openraft's types.
 
 use bytes::Bytes;
 use minicbor::{Decode, Encode};
@@ -10,7 +10,7 @@ use super::log_store::{frame, read_entry};
 use super::type_config::{LogId, TypeConfig, Vote};
 use crate::wire::{Message, WireError, cut, length};
 
-/// The most entries of one message.
+/// Maximum number of entries per message.
 const ENTRIES_MAX: usize = 4096;
 
 impl From<&Vote> for KeptVote {
@@ -29,10 +29,10 @@ impl From<KeptVote> for Vote {
     }
 }
 
-/// A leader's entries, or none: that it is there. The payload is the entries, as the log keeps them.
+/// AppendEntries, or a heartbeat if there are no entries. The payload holds the entries in their stored encoding.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Append {
-    /// The id of the member that is meant: ids are never used again, so a node that came back as another one refuses.
+    /// The target member. Ids are never reused, so a node that has rejoined under a new id rejects the request.
     #[n(0)]
     pub(super) to: u64,
     /// The leader's vote.
@@ -41,19 +41,18 @@ pub(super) struct Append {
     /// The entry before the first one.
     #[n(2)]
     previous: Option<Position>,
-    /// What is committed.
+    /// The leader's commit position.
     #[n(3)]
     committed: Option<Position>,
-    /// How long each entry is.
+    /// The length of each entry.
     #[n(4)]
     lengths: Vec<u32>,
 }
 
 impl Message for Append {
-    const WHAT: &'static str = "message with entries";
+    const WHAT: &'static str = "append request";
 }
 
-/// The bytes of an append.
 pub(super) fn append_body(to: u64, request: AppendEntriesRequest<TypeConfig>) -> Bytes {
     let entries: Vec<Bytes> = request.entries.into_iter().map(|entry| frame(entry).1).collect();
     let append = Append {
@@ -66,7 +65,7 @@ pub(super) fn append_body(to: u64, request: AppendEntriesRequest<TypeConfig>) ->
     append.to_body_with(&entries)
 }
 
-/// The inverse. Entries must follow one another; what a batch says is judged when it is applied.
+/// Decodes an append request and checks that its entries are consecutive. Batches are validated when they are applied.
 pub(super) fn read_append(body: &Bytes) -> Result<(u64, AppendEntriesRequest<TypeConfig>), WireError> {
     let (append, payload) = Append::from_body_with(body)?;
     if append.lengths.len() > ENTRIES_MAX {
@@ -76,11 +75,11 @@ pub(super) fn read_append(body: &Bytes) -> Result<(u64, AppendEntriesRequest<Typ
     let mut entries = Vec::with_capacity(append.lengths.len());
     for piece in cut::<Append>(&payload, append.lengths)? {
         if piece.len() < ENTRY_HEAD_BYTES {
-            return Err(Append::malformed("an entry without a head"));
+            return Err(Append::malformed("entry without a header"));
         }
         let entry = read_entry(piece).map_err(Append::malformed)?;
         if entry.index() != next {
-            return Err(Append::malformed(format!("entry {} where {next} belongs", entry.index())));
+            return Err(Append::malformed(format!("found entry {}, expected {next}", entry.index())));
         }
         next = next.saturating_add(1);
         entries.push(entry);
@@ -94,25 +93,24 @@ pub(super) fn read_append(body: &Bytes) -> Result<(u64, AppendEntriesRequest<Typ
     Ok((append.to, request))
 }
 
-/// What becomes of an append.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(super) enum AppendReply {
-    /// All of it is durable there.
+    /// All entries are durable on the follower.
     #[n(0)]
     Done,
-    /// What is up to here is durable there.
+    /// The entries up to this position are durable on the follower.
     #[n(1)]
     UpTo(#[n(0)] Option<Position>),
-    /// The entry before the first one is not there.
+    /// The follower does not have the previous entry.
     #[n(2)]
     Conflict,
-    /// Somebody else leads, or may.
+    /// The follower has seen a higher vote.
     #[n(3)]
     HigherVote(#[n(0)] KeptVote),
 }
 
 impl Message for AppendReply {
-    const WHAT: &'static str = "reply to entries";
+    const WHAT: &'static str = "append response";
 }
 
 impl From<AppendEntriesResponse<TypeConfig>> for AppendReply {
@@ -137,19 +135,18 @@ impl From<AppendReply> for AppendEntriesResponse<TypeConfig> {
     }
 }
 
-/// A candidate, or somebody who would be one, asks for a vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Candidacy {
-    /// See [`Append::to`].
+    /// See [`AppendMessage::to`].
     #[n(0)]
     pub(super) to: u64,
-    /// The vote that is asked for.
+    /// The vote being requested.
     #[n(1)]
     vote: KeptVote,
     /// The candidate's last entry.
     #[n(2)]
     last: Option<Position>,
-    /// Whether the leader has asked it to stand.
+    /// Whether this election is part of a leadership transfer.
     #[n(3)]
     transfer: bool,
 }
@@ -171,16 +168,14 @@ impl Candidacy {
     }
 }
 
-/// What a voter says to a candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Ballot {
-    /// Its vote after that.
+    /// The responder's vote after handling the request.
     #[n(0)]
     vote: KeptVote,
-    /// Its last entry.
+    /// The responder's last entry.
     #[n(1)]
     last: Option<Position>,
-    /// Whether the candidate has its vote.
     #[n(2)]
     granted: bool,
 }
@@ -202,19 +197,18 @@ impl From<Ballot> for VoteResponse<TypeConfig> {
     }
 }
 
-/// The leader says who is to lead after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Handover {
-    /// See [`Append::to`].
+    /// See [`AppendMessage::to`].
     #[n(0)]
     pub(super) to: u64,
     /// The leader's vote.
     #[n(1)]
     from: KeptVote,
-    /// Who is to lead.
+    /// The member that should become the leader.
     #[n(2)]
     heir: u64,
-    /// What that one must have.
+    /// The last entry that it must have.
     #[n(3)]
     last: Option<Position>,
 }
@@ -234,16 +228,15 @@ impl Handover {
     }
 }
 
-/// That a handover was heard of. What comes of it shows in the next election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Heard {
-    /// Whether the one who heard it acts on it.
+    /// Whether the receiver acts on the transfer. The next election determines the result.
     #[n(0)]
     pub(super) accepted: bool,
 }
 
 impl Message for Heard {
-    const WHAT: &'static str = "reply to a handover";
+    const WHAT: &'static str = "leadership transfer response";
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
-//! The way to other voters, as openraft wants it. Each call has its time, so that one who does not answer delays nobody:
-//! the one that it is given, except where entries are sent, since openraft would give up on a disk that takes longer than
-//! the time between two heartbeats, and send all of them again. Each says whom it means by id, so that a node that came back as another member answers for
-//! itself alone. A request is never answered in another's name: who cannot be reached gives no vote, not even one before
-//! the vote.
+//! Implements openraft's network interface on [`Peers`].
+//!
+//! Every RPC has a timeout. It is the one that openraft supplies, except for appends: openraft would abandon and resend
+//! those whenever a disk takes longer than one heartbeat interval. Every request names its target member, so a node
+//! that has rejoined under a new id never responds for its old one. An unreachable member grants neither a vote nor a
+//! pre-vote.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -26,27 +27,25 @@ use super::type_config::{Snapshot, TypeConfig, Vote, Voter};
 use crate::peers::{PeerCall, PeerError, Peers};
 use crate::wire::Message;
 
-/// How long nobody tries after a node could not be reached, at first; doubled each time.
+/// Initial delay after a node is found unreachable. Doubles on each attempt.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 
-/// And at most: a node that comes back is heard of within this time.
+/// Maximum delay, and so the time within which a returning node is contacted.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// How long a member may take until entries are durable there, however few they are.
+/// Base timeout for a follower to make entries durable.
 const APPEND_DEADLINE: Duration = Duration::from_secs(1);
 
-/// And for each MiB of them.
+/// Additional timeout per MiB of entries.
 const APPEND_DEADLINE_PER_MIB: Duration = Duration::from_secs(1);
 
-/// How long a leader waits before it asks again how far a member is with its runs.
+/// Interval at which the leader polls the progress of a snapshot transfer.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
 
-/// Makes ways to members.
+/// Creates a client for each member.
 #[derive(Debug, Clone)]
 pub(super) struct Network {
-    /// The id of this member.
     pub(super) id: u64,
-    /// The node that it runs on.
     pub(super) node: NodeId,
     pub(super) peers: Arc<dyn Peers>,
 }
@@ -59,7 +58,6 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// The way to one member.
 #[derive(Debug)]
 pub(super) struct WayToMember {
     own: (u64, NodeId),
@@ -82,7 +80,7 @@ impl WayToMember {
             Err(_) => return Err(Timeout { action, id: self.own.0, target: self.target, timeout: deadline }.into()),
         };
         let read = reply.and_then(|body| R::from_body(&body).map_err(|error| PeerError::Refused(error.to_string())));
-        // Also one who refuses is left alone for a while: it will not change its mind in a moment.
+        // Treat a rejection as unreachable too, so that Raft backs off: an immediate retry would be rejected again.
         read.map_err(|error| {
             let (target, node) = (self.target, self.node.node);
             Unreachable::from_string(format!("voter {target} on node {node}: {error}")).into()
@@ -121,7 +119,7 @@ impl RaftNetworkV2<TypeConfig> for WayToMember {
         Ok(ballot.into())
     }
 
-    // The default grants, as if the peer had been asked and had agreed.
+    // openraft's default implementation grants the pre-vote without contacting the peer.
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
@@ -145,13 +143,13 @@ impl RaftNetworkV2<TypeConfig> for WayToMember {
                 match self.call(PeerCall::Install, body.clone(), RPCTypes::InstallSnapshot, option.soft_ttl()).await? {
                     OfferReply::Installed(vote) => return Ok(SnapshotResponse::new(vote.into())),
                     OfferReply::Fetching(bytes) => {
-                        tracing::debug!(target = self.target, bytes, "a member fetches the runs");
+                        tracing::debug!(target = self.target, bytes, "snapshot transfer in progress");
                         tokio::time::sleep(ASK_AGAIN).await;
                     }
                     OfferReply::Failed(reason) => {
                         let target = self.target;
                         return Err(
-                            Unreachable::from_string(format!("voter {target} fetches no runs: {reason}")).into()
+                            Unreachable::from_string(format!("snapshot transfer to member {target} failed: {reason}")).into()
                         );
                     }
                 }
@@ -177,7 +175,7 @@ impl RaftNetworkV2<TypeConfig> for WayToMember {
         let body = Handover::new(self.target, &req).to_body();
         let heard: Heard = self.call(PeerCall::Transfer, body, RPCTypes::TransferLeader, option.hard_ttl()).await?;
         if !heard.accepted {
-            tracing::info!(target = self.target, "a handover was declined; the next election decides");
+            tracing::info!(target = self.target, "leadership transfer was declined; the next election decides");
         }
         Ok(Ok(()))
     }

@@ -1,5 +1,5 @@
-//! What openraft runs on: tokio, with two things of our own, so that a simulation is the same from the same seed. Its
-//! randomness comes from our entropy and is handed down from task to task, and who follows a value is woken in turn.
+//! openraft's async runtime: tokio with two changes that make simulations deterministic. Randomness derives from our
+//! entropy source and is inherited by spawned tasks, and watch channels wake their receivers in a fixed order.
 
 use std::future::Future;
 use std::io;
@@ -11,15 +11,15 @@ use openraft_rt::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender
 use openraft_rt::{AsyncRuntime, OptionalSend, OptionalSync};
 use openraft_rt_tokio::TokioRuntime;
 
-/// Tokio with randomness that is handed down.
+/// Tokio with inherited, seeded randomness.
 type Tokio = DeterministicRng<TokioRuntime>;
 
-/// What openraft runs on.
+/// The runtime type passed to openraft.
 #[derive(Debug)]
 pub struct Runtime(Tokio);
 
 impl Runtime {
-    /// Runs what starts Raft: every task that it starts inherits its randomness from here.
+    /// Runs `start` so that every task it spawns derives its randomness from `seed`.
     pub(super) async fn seeded<F: Future>(seed: u64, start: F) -> F::Output {
         Tokio::scope(seed, start).await
     }
@@ -90,7 +90,7 @@ impl AsyncRuntime for Runtime {
     }
 }
 
-/// Values that are followed in turn.
+/// Watch channels with a deterministic wake order.
 #[derive(Debug)]
 pub struct InTurn;
 

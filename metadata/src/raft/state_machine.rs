@@ -1,4 +1,4 @@
-//! The state machine, as Raft sees it. What it does stands in the applier and in the machine's own crate.
+//! Implements openraft's state machine interface by delegating to the applier.
 
 use std::io;
 
@@ -14,7 +14,7 @@ use super::type_config::{Answer, LogId, Snapshot, SnapshotMeta, StoredMembership
 use crate::applier::{Applier, Content};
 use crate::failure::Failure;
 
-/// Applies what is committed. A failure stops the node: an entry is never passed over.
+/// Applies committed entries. An entry is never skipped: a failure stops the node.
 #[derive(Debug)]
 pub(crate) struct StateMachine {
     applier: Applier,
@@ -69,12 +69,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: RunSetSnapshot) -> Result<(), io::Error> {
-        // At a start the rows stand where the newest mark says, so this is a leader's, whose runs have come.
+        // At startup the rows are already at the local checkpoint, so this snapshot is from a leader and its runs have
+        // been fetched.
         let mark = Mark::from_bytes(&snapshot.0).map_err(io::Error::other)?;
         assert_eq!(
             mark.applied.last.map(LogId::from),
             meta.last_log_id,
-            "a mark is of the index that it was offered for"
+            "the checkpoint must be at the offered index"
         );
         self.installer.install(mark).await.map_err(|failure| {
             self.failure.fail(failure.clone());

@@ -1,4 +1,4 @@
-//! What openraft is told about our types. Everything that is pinned to its version stays inside this module.
+//! The type configuration for openraft, and aliases for its generic types.
 
 use core::fmt;
 
@@ -15,7 +15,7 @@ use super::format::Position;
 use super::runtime::Runtime;
 use super::snapshot::RunSetSnapshot;
 
-/// The types of our Raft group: one leader a term, entries that carry encoded batches.
+/// The types of our Raft group: one leader per term, and entries that carry encoded batches.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TypeConfig;
 
@@ -29,8 +29,8 @@ impl RaftTypeConfig for TypeConfig {
     type Vote = openraft::Vote<Self::LeaderId>;
     type Payload = EntryPayload<EncodedBatch, u64, Voter>;
     type Entry = openraft::Entry<Leader, Self::Payload>;
-    // Its seed comes from our entropy and is handed down from task to task, so that a simulation's elections are the
-    // same each time. In production the seed is the operating system's.
+    // Seeded from our entropy source, so that elections in a simulation are reproducible. In production the seed comes
+    // from the operating system.
     type AsyncRuntime = Runtime;
     type Responder<T>
         = Reply<T>
@@ -43,7 +43,7 @@ impl RaftTypeConfig for TypeConfig {
     type ErrorSource = BoxedErrorSource;
 }
 
-/// A leader in the log: its term alone, since there is one a term.
+/// The leader id in a log id. The term suffices, since there is one leader per term.
 type Leader = <LeaderId<u64, u64> as RaftLeaderId>::Committed;
 
 pub(super) type LogId = openraft::LogId<Leader>;
@@ -66,8 +66,8 @@ impl From<Position> for LogId {
     }
 }
 
-/// An entry of the log as it is kept, with room in front for its head. The batch is encoded once, by the proposer, and
-/// from there on shared: by the log's drives, by the cache that the state machine reads, by the network later.
+/// A batch entry in its stored encoding, with space for the header. The proposer encodes it once; the log's drives, the
+/// entry cache and the network then share the buffer.
 #[derive(Clone, PartialEq, Eq)]
 pub struct EncodedBatch(pub(super) Bytes);
 
@@ -83,7 +83,7 @@ impl fmt::Display for EncodedBatch {
     }
 }
 
-/// What the state machine answers to an entry: the outcomes of each of its proposals.
+/// The state machine's response to an entry: the outcomes of each proposal.
 #[derive(Debug, Default)]
 pub struct Answer(pub Vec<Vec<Outcome>>);
 
@@ -94,7 +94,7 @@ pub struct Voter {
     pub node: NodeId,
 }
 
-/// Called with the result of a write, in the task that applied it: whoever waits is woken without another hop.
+/// A callback for the result of a write. It runs in the applying task, so the caller is woken without an extra hop.
 pub struct Reply<T>(pub(super) Box<dyn FnOnce(T) + Send>);
 
 impl<T> fmt::Debug for Reply<T> {

@@ -1,6 +1,6 @@
-//! What a lone voter says to itself where the operation log can only be read: its vote, and the empty entry that a leader
-//! begins with. Both stand in memory and are gone with the process. Nobody is told that anything is durable: proposals are
-//! refused before they come here, and there is no other voter who could count on the vote.
+//! In-memory stand-in for log writes in read-only mode. A sole voter needs a vote and a blank entry to become the
+//! leader and serve reads; both are lost when the process exits. This is safe because proposals are rejected before
+//! they get here and no other voter relies on the vote.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,14 +9,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use cairn_oplog::LogRecord;
 
-/// Entries by index, behind those of the log.
+/// Entries by index, following those in the operation log.
 pub(super) type Unwritten = Arc<Mutex<BTreeMap<u64, Bytes>>>;
 
 fn lock(unwritten: &Unwritten) -> MutexGuard<'_, BTreeMap<u64, Bytes>> {
     unwritten.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Takes records over. Entries of the log itself cannot be taken back.
+/// Accepts records in memory. Records that would modify the operation log itself are rejected.
 pub(super) fn take(unwritten: &Unwritten, records: Vec<LogRecord>) -> Result<(), io::Error> {
     let mut said = lock(unwritten);
     for record in records {
@@ -24,14 +24,15 @@ pub(super) fn take(unwritten: &Unwritten, records: Vec<LogRecord>) -> Result<(),
             LogRecord::Append { first_index, entries } => said.extend((first_index..).zip(entries)),
             LogRecord::Vote { .. } | LogRecord::Committed { .. } => {}
             LogRecord::Truncate { .. } | LogRecord::Mark { .. } | LogRecord::Purge { .. } => {
-                return Err(io::Error::other("the operation log can only be read"));
+                return Err(io::Error::other("the operation log is read-only"));
             }
         }
     }
     Ok(())
 }
 
-/// Entries that were said, from an index on; where there is none of that index, how far the log is to be read.
+/// Returns the index at which a read of the operation log must stop, and the in-memory entries starting at `index`, if
+/// any.
 pub(super) fn from(unwritten: &Unwritten, index: u64, end: u64) -> (u64, Vec<Bytes>) {
     let said = lock(unwritten);
     let entries: Vec<Bytes> = match said.contains_key(&index) {
@@ -42,7 +43,7 @@ pub(super) fn from(unwritten: &Unwritten, index: u64, end: u64) -> (u64, Vec<Byt
     (end.min(first.max(index + 1)), entries)
 }
 
-/// The index behind the last one.
+/// The index after the last in-memory entry.
 pub(super) fn end(unwritten: &Unwritten) -> Option<u64> {
     lock(unwritten).keys().next_back().map(|last| last + 1)
 }
@@ -52,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_said_follows_the_log_and_nothing_is_taken_back() {
+    fn volatile_entries_follow_log_and_truncation_is_rejected() {
         let unwritten = Unwritten::default();
         assert_eq!((from(&unwritten, 3, 9), end(&unwritten)), ((9, vec![]), None));
         let entry = Bytes::from_static(b"empty");

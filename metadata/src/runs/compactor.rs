@@ -12,7 +12,7 @@ use super::backoff::Backoff;
 use super::{KeepError, RunStore};
 use crate::config::RunPlaces;
 
-/// How much of a merge is done at a time, so that closing the node does not wait for all of it.
+/// Bytes compacted per step, so that shutdown does not wait for a whole compaction.
 const MERGE_STEP_BYTES: u64 = 4 << 20;
 
 /// Compacts runs, and moves them when drives are added or removed. One task does both, so that a compaction into the old
@@ -20,7 +20,7 @@ const MERGE_STEP_BYTES: u64 = 4 << 20;
 pub(crate) struct Compactor {
     store: Arc<RunStore>,
     places: Receiver<RunPlaces>,
-    /// Held during a compaction: a leader's runs are not installed meanwhile. Taken before the turn.
+    /// Held during a compaction, to exclude snapshot installation. Acquired before the checkpoint lock.
     compacting: Arc<Mutex<()>>,
     backoff: Backoff,
 }
@@ -114,9 +114,10 @@ impl Compactor {
             }
         }
         drop(merge);
-        // With the turn, no flush is between its run and its mark: the newest mark is at the index of the current set.
+        // While the lock is held no flush is between writing its run and logging its checkpoint, so the latest
+        // checkpoint is at the index of the current set.
         let turn = store.take_turn().await?;
-        let newest = store.newest.get().expect("runs are named by a mark");
+        let newest = store.newest.get().expect("runs imply a checkpoint");
         store.mark(&turn, &newest.applied, newest.checkpoints.clone()).await
     }
 }

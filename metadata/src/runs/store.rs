@@ -1,4 +1,4 @@
-//! What flushes and compactions share: the directories of the runs, marks in the log, and the removal of unused files.
+//! State shared by flushes and compactions: the run directories, logging of checkpoints, and deletion of unused files.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,19 +26,20 @@ pub(crate) struct RunStore {
     pub(crate) failure: Failure,
     pub(crate) report: Arc<KeeperReport>,
     pub(crate) stopping: CancellationToken,
-    /// The directories, in the order in which they are chosen: one that failed goes to the end.
+    /// The directories in order of preference. One that fails moves to the end.
     pub(crate) directories: Mutex<Vec<PathBuf>>,
-    /// Where runs should lie, when drives come and go.
+    /// The configured locations, which change as drives are added and removed.
     pub(crate) places: Receiver<RunPlaces>,
-    /// Held from the start of a flush or an installation until the log has acknowledged its mark, and while a compaction
-    /// is marked. Never while Raft is waited for, which may wait for this.
+    /// Held from the start of a flush or an installation until the log has acknowledged its checkpoint, and while a
+    /// compaction logs its checkpoint. Never hold it while waiting for Raft, which may be waiting for this lock.
     pub(crate) turn: Arc<TurnMutex<()>>,
     /// Wakes the compactor after a flush.
     pub(crate) flushed: Notify,
 }
 
 impl RunStore {
-    /// Takes the turn. Refuses once the node has failed: it is then unknown which mark the log holds.
+    /// Acquires the checkpoint lock. Fails once the node has failed, because it is then unknown which checkpoint the
+    /// log holds.
     pub(super) async fn take_turn(&self) -> Result<Turn<'_, ()>, KeepError> {
         let turn = self.turn.lock().await;
         if self.failure.has_happened() { Err(KeepError::Closing) } else { Ok(turn) }
@@ -52,11 +53,11 @@ impl RunStore {
         checkpoints: Vec<Checkpoint>,
     ) -> Result<(), KeepError> {
         let set = self.rows.run_set();
-        assert_eq!(state.last.map(|last| last.index), Some(set.index().0), "a mark names the rows at its index");
+        assert_eq!(state.last.map(|last| last.index), Some(set.index().0), "checkpoint and run set must be at the same index");
         let mark = Mark { run_set: set.encode().into(), applied: state.clone(), checkpoints };
         let record = LogRecord::Mark { payload: mark.to_bytes() };
         if let Err(error) = async { self.log.append(vec![record])?.await }.await {
-            // Before the turn is released, so that the other task removes nothing that this mark may name.
+            // Fail before releasing the lock, so that the other task deletes nothing that this checkpoint may name.
             self.failure.fail(NodeFailure::Log(error.to_string()));
             return Err(KeepError::Closing);
         }
@@ -65,16 +66,16 @@ impl RunStore {
         Ok(())
     }
 
-    /// After a failed flush or compaction: chooses its directory last from now on, and frees the space of its files.
+    /// After a failed flush or compaction, deprioritizes its directory and deletes its files.
     pub(super) async fn clean_up_after(&self, error: &RowsError) -> Result<(), KeepError> {
         self.pass_over(error);
         self.remove_unused().await
     }
 
-    /// Removes the files that neither the newest mark nor the current set names.
+    /// Deletes the files that neither the latest checkpoint nor the current set names.
     pub(super) async fn remove_unused(&self) -> Result<(), KeepError> {
         let _turn = self.take_turn().await?;
-        let decode = |mark: Arc<Mark>| RunSet::decode(&mark.run_set).expect("the newest mark's runs were opened");
+        let decode = |mark: Arc<Mark>| RunSet::decode(&mark.run_set).expect("the latest checkpoint's run set was decoded before");
         self.retire(self.newest.get().map_or_else(RunSet::empty, decode)).await;
         Ok(())
     }
@@ -83,18 +84,18 @@ impl RunStore {
         let (rows, directories) = (self.rows.clone(), self.directories().0.clone());
         let retired = self.blocking(move || rows.retire(&acknowledged, &directories)).await;
         if retired.removed > 0 {
-            tracing::debug!(removed = retired.removed, "runs that nothing names were removed");
+            tracing::debug!(removed = retired.removed, "deleted unreferenced runs");
         }
     }
 
-    /// Runs lie in other directories from now on: each is read back where it is, and copied to where it should be too.
+    /// After a change of directories, verifies each run and copies it to the new locations.
     pub(super) async fn move_in(&self) -> Result<(), KeepError> {
         let _turn = self.take_turn().await?;
         self.mend_these(self.rows.run_set().runs().iter().map(|run| run.id).collect()).await;
         Ok(())
     }
 
-    /// Writes sound copies in place of those that were found damaged or missing.
+    /// Replaces damaged or missing copies of runs.
     pub(super) async fn mend(&self) {
         let mut damaged: Vec<_> = self.rows.take_damage().into_iter().map(|damage| damage.run).collect();
         damaged.extend(self.rows.short_of(self.directories().1));
@@ -107,7 +108,7 @@ impl RunStore {
         for run in runs {
             let (rows, directories) = (self.rows.clone(), self.chosen());
             if let Err(error) = self.blocking(move || rows.mend(run, &directories)).await {
-                tracing::error!(%run, %error, "a run has fewer sound copies than it should");
+                tracing::error!(%run, %error, "cannot restore all copies of a metadata run");
                 self.pass_over(&error);
             }
         }
@@ -123,7 +124,7 @@ impl RunStore {
         (directories, places.copies)
     }
 
-    /// The directories that a run goes to: as many as it has copies, and those on drives with space first.
+    /// The directories for a new run: one per copy, preferring drives with free space.
     pub(super) fn chosen(&self) -> Vec<PathBuf> {
         let (directories, copies) = self.directories();
         let mut chosen = directories.clone();
@@ -132,7 +133,7 @@ impl RunStore {
         chosen
     }
 
-    /// A directory that failed is chosen last from now on.
+    /// Moves a failed directory to the end of the preference order.
     fn pass_over(&self, error: &RowsError) {
         let path = match error {
             RowsError::Write { path, .. } => path,

@@ -1,8 +1,8 @@
-//! What a session still writes and reads, and what it may therefore publish. Pure.
+//! Computes a session's write and read low watermarks from its outstanding tickets and views. Pure.
 //!
 //! ```text
-//! tickets  7   9 10     next 12   -> commits_from 7: chunks written under 3 are orphans for certain
-//! views   @40 @52       rows @60  -> reads_from  40: garbage that came at 40 or before is in nobody's way
+//! tickets  7   9 10     next 12   -> write watermark  7: uncommitted chunks with counter 3 are orphans
+//! views   @40 @52       rows @60  -> read watermark  40: no view needs garbage created at or before index 40
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,28 +10,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_core::LogIndex;
 use cairn_state_machine::rows::quarantine::first_counter_after_renewal;
 
-/// The bits of the counter that keep running when it jumps, so that its low bits stay evenly distributed.
+/// The counter bits that are preserved across a jump, so that the low bits stay evenly distributed.
 const RUNNING_BITS: u64 = 0xFFFF;
 
-/// What a session has said, or may say, in the log.
+/// The watermarks that a session publishes in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Published {
-    /// Below this counter it commits nothing more.
+    /// The session will commit no write with a lower counter.
     pub(crate) commits_from: u64,
-    /// Below this index it reads nothing more.
+    /// The session will read at no lower index.
     pub(crate) reads_from: LogIndex,
 }
 
-/// The tickets and views that are out.
+/// A session's outstanding tickets and views.
 #[derive(Debug)]
 pub(crate) struct Marks {
     registered: LogIndex,
     next_counter: u64,
-    /// The next write jumps to this counter. Not before, or an idle session would always have a new mark to publish.
+    /// The next write jumps to this counter. Jumping earlier would give an idle session a new watermark to publish
+    /// after every renewal.
     counter_min: u64,
     tickets: BTreeSet<u64>,
     views: BTreeMap<LogIndex, u32>,
-    /// No view is opened below this any more: what was published, or where the session began.
+    /// The published read watermark, or the registration index. No view may be opened below it.
     floor: LogIndex,
 }
 
@@ -47,13 +48,14 @@ impl Marks {
         }
     }
 
-    /// The log has committed a renewal at `index` or later. Counters say so from now on, which lets metadata that is rolled
-    /// back to before the renewal recognize their chunks.
+    /// Records that a renewal was committed at `index` or later. Subsequent counters encode this, so metadata that is
+    /// rolled back to before the renewal can recognize their chunks.
     pub(crate) fn renewed(&mut self, index: LogIndex) {
         self.counter_min = first_counter_after_renewal(self.registered, index).unwrap_or(self.counter_min);
     }
 
-    /// A counter never given before. The jumps leave half of all counters, which last for ever at a million a second.
+    /// Allocates a counter. Even with the jumps half of the range remains, which cannot be exhausted at a million per
+    /// second.
     pub(crate) fn next_counter(&mut self) -> u64 {
         if self.next_counter < self.counter_min {
             self.next_counter = self.counter_min | (self.next_counter & RUNNING_BITS);
@@ -70,23 +72,23 @@ impl Marks {
     }
 
     pub(crate) fn end_write(&mut self, counter: u64) {
-        assert!(self.tickets.remove(&counter), "a ticket ends once");
+        assert!(self.tickets.remove(&counter), "a ticket must end exactly once");
     }
 
     pub(crate) fn open_view(&mut self, index: LogIndex) {
-        assert!(index >= self.floor, "a view at {index} below what was published, {}", self.floor);
+        assert!(index >= self.floor, "view at {index} is below the published watermark {}", self.floor);
         *self.views.entry(index).or_default() += 1;
     }
 
     pub(crate) fn close_view(&mut self, index: LogIndex) {
-        let count = self.views.get_mut(&index).expect("a view closes once");
+        let count = self.views.get_mut(&index).expect("a view must be closed exactly once");
         *count -= 1;
         if *count == 0 {
             self.views.remove(&index);
         }
     }
 
-    /// What holds now that rows are applied up to an index.
+    /// The watermarks that could be published when the rows are at `applied`.
     pub(crate) fn publishable(&self, applied: LogIndex) -> Published {
         Published {
             commits_from: self.tickets.first().copied().unwrap_or(self.next_counter),
@@ -94,14 +96,14 @@ impl Marks {
         }
     }
 
-    /// This much is about to be said: what was promised is held to from now on.
+    /// Call before proposing the watermarks. They are binding from now on.
     pub(crate) fn promise(&mut self, published: Published) {
         assert!(self.tickets.first().is_none_or(|&oldest| oldest >= published.commits_from));
         assert!(self.views.first_key_value().is_none_or(|(&oldest, _)| oldest >= published.reads_from));
         self.floor = self.floor.max(published.reads_from);
     }
 
-    /// How many tickets and views are out: for whoever closes a session.
+    /// The numbers of outstanding tickets and views.
     pub(crate) fn outstanding(&self) -> (usize, usize) {
         (self.tickets.len(), self.views.values().map(|&count| count as usize).sum())
     }
@@ -112,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_out_holds_the_marks_back() {
+    fn outstanding_tickets_and_views_hold_watermarks_back() {
         let mut marks = Marks::new(LogIndex(10));
         let at = |marks: &Marks| marks.publishable(LogIndex(60));
         assert_eq!(at(&marks), Published { commits_from: 1, reads_from: LogIndex(60) });
@@ -143,8 +145,8 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "below what was published")]
-    fn a_view_below_a_promise_is_a_defect() {
+    #[should_panic(expected = "below the published watermark")]
+    fn view_below_published_watermark_panics() {
         let mut marks = Marks::new(LogIndex(10));
         let published = marks.publishable(LogIndex(60));
         marks.promise(published);

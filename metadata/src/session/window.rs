@@ -1,5 +1,5 @@
-//! The numbers of a session's requests. The state machine keeps the outcomes of 1,024 of them, so a number that much
-//! above the lowest unanswered one waits until that one is answered.
+//! The sliding window of a session's request numbers. The state machine keeps 1,024 outcomes per session, so a request
+//! waits if its number would be that far above the lowest outstanding one.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,53 +8,52 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use cairn_state_machine::rows::session::SESSION_SLOTS;
 use tokio::sync::Semaphore;
 
-/// Which numbers are given and which of them are answered. Pure.
+/// Tracks which numbers are allocated and completed. Pure.
 #[derive(Debug, Default)]
 struct Numbers {
     next: u64,
-    /// Everything below it is answered.
+    /// All lower numbers are complete.
     lowest: u64,
-    /// What is answered above it.
+    /// Completed numbers above `lowest`.
     answered: BTreeSet<u64>,
 }
 
 impl Numbers {
     fn begin(&mut self) -> u64 {
-        assert!(self.next < self.lowest + SESSION_SLOTS, "a permit stands for a free slot");
+        assert!(self.next < self.lowest + SESSION_SLOTS, "a permit guarantees a free slot");
         let number = self.next;
         self.next += 1;
         number
     }
 
-    /// How many slots that frees.
+    /// Completes a number and returns how many slots that frees.
     fn end(&mut self, number: u64) -> usize {
-        assert!(number >= self.lowest && number < self.next && self.answered.insert(number), "answered once");
+        assert!(number >= self.lowest && number < self.next && self.answered.insert(number), "a request must complete exactly once");
         let before = self.lowest;
         while self.answered.remove(&self.lowest) {
             self.lowest += 1;
         }
-        usize::try_from(self.lowest - before).expect("no more than there are slots")
+        usize::try_from(self.lowest - before).expect("bounded by the number of slots")
     }
 }
 
-/// How many requests may wait for a number, beside those that have one: four windows. Who comes after that would wait
-/// longer than it should.
+/// Maximum number of requests waiting for a number: four windows. Any more would wait too long.
 const WAITING_MAX: usize = 4096;
 
-/// The window of numbers, for many requests at a time.
+/// A thread-safe window of request numbers.
 #[derive(Debug)]
 pub(crate) struct Window {
     numbers: Mutex<Numbers>,
-    /// One permit for each number that may be given now.
+    /// One permit per free slot.
     free: Semaphore,
     waiting: AtomicUsize,
 }
 
-/// Too many wait for a number. Nothing was begun.
+/// Too many requests are waiting for a number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Crowded;
 
-/// One that waits, counted for as long as it does.
+/// Counts a waiter until dropped.
 struct Turn<'a>(&'a AtomicUsize);
 
 impl Drop for Turn<'_> {
@@ -65,7 +64,7 @@ impl Drop for Turn<'_> {
 
 impl Default for Window {
     fn default() -> Self {
-        let slots = usize::try_from(SESSION_SLOTS).expect("some thousand");
+        let slots = usize::try_from(SESSION_SLOTS).expect("the slot count fits in usize");
         Self { numbers: Mutex::default(), free: Semaphore::new(slots), waiting: AtomicUsize::new(0) }
     }
 }
@@ -75,7 +74,7 @@ impl Window {
         self.numbers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The next number, as soon as the window allows it; first come, first served.
+    /// Allocates the next number when a slot is free, in FIFO order.
     pub(crate) async fn begin(&self) -> Result<u64, Crowded> {
         let before = self.waiting.fetch_add(1, Ordering::Relaxed);
         let turn = Turn(&self.waiting);
@@ -88,14 +87,14 @@ impl Window {
         Ok(self.numbers().begin())
     }
 
-    /// Nobody waits for this number any more: it is answered, or its caller has gone. In that second case it may still
-    /// be under way; it is then applied before a later number says that it is answered, or not at all.
+    /// Releases a number because its request completed or was cancelled. A cancelled request may still be in flight. It
+    /// is then applied before a later request reports it complete, or not at all.
     pub(crate) fn end(&self, number: u64) {
         let freed = self.numbers().end(number);
         self.free.add_permits(freed);
     }
 
-    /// The lowest number that somebody waits for.
+    /// The lowest outstanding number.
     pub(crate) fn lowest_unanswered(&self) -> u64 {
         self.numbers().lowest
     }
@@ -108,14 +107,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_window_moves_with_its_lowest_number() {
+    fn window_advances_with_lowest_outstanding_number() {
         let window = Window::default();
         for expected in 0..SESSION_SLOTS {
             assert_eq!(window.begin().now_or_never(), Some(Ok(expected)));
         }
         assert_eq!(window.begin().now_or_never(), None);
         window.end(1);
-        assert_eq!(window.begin().now_or_never(), None, "0 is still unanswered");
+        assert_eq!(window.begin().now_or_never(), None, "0 is still outstanding");
         assert_eq!(window.lowest_unanswered(), 0);
         window.end(0);
         assert_eq!(window.lowest_unanswered(), 2);

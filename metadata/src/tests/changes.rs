@@ -1,4 +1,4 @@
-//! Members come, are seated, lead and go, while others write.
+//! Membership changes and leadership transfer under concurrent writes.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::ChangeError;
 use crate::view::RowsAt;
 
 #[test]
-fn a_member_that_does_not_vote_serves_clients() {
+fn learner_serves_clients() {
     Cluster::run(20, async |cluster| {
         let client = cluster.form(3).await;
         let learner = cluster.join(&client).await;
@@ -27,7 +27,7 @@ fn a_member_that_does_not_vote_serves_clients() {
         let me = status.members.iter().find(|member| member.member == status.voter).unwrap();
         assert!(!me.votes);
         assert_eq!(me.node, node_id(learner));
-        // It is no part of a majority: with it and one voter nothing is written.
+        // A learner does not count toward the quorum.
         let leader = cluster.leader().await;
         for machine in (0..3).filter(|&machine| machine != leader) {
             cluster.kill(machine).await;
@@ -37,7 +37,7 @@ fn a_member_that_does_not_vote_serves_clients() {
 }
 
 #[test]
-fn a_voter_that_is_unseated_follows_and_may_be_seated_again() {
+fn voter_can_be_demoted_and_promoted_again() {
     Cluster::run(26, async |cluster| {
         let client = cluster.form(3).await;
         let fourth = cluster.join(&client).await;
@@ -53,12 +53,12 @@ fn a_voter_that_is_unseated_follows_and_may_be_seated_again() {
             assert_eq!(members.iter().filter(|status| status.votes).count(), 3);
             assert!(members.iter().any(|status| status.member == member && !status.votes));
         }
-        assert!(matches!(client.unseat(member + 1).await, Err(ChangeError::Refused(_))), "nobody has that id");
+        assert!(matches!(client.unseat(member + 1).await, Err(ChangeError::Refused(_))), "the member id is unknown");
     });
 }
 
 #[test]
-fn members_change_from_any_node_while_others_write() {
+fn follower_changes_membership_during_writes() {
     Cluster::run(21, async |cluster| {
         let client = cluster.form(3).await;
         let writer = {
@@ -96,7 +96,7 @@ fn members_change_from_any_node_while_others_write() {
 }
 
 #[test]
-fn the_lead_is_handed_over_and_a_leader_that_is_dismissed_hands_it_over_too() {
+fn leadership_transfers_on_request_and_on_removal() {
     Cluster::run(22, async |cluster| {
         cluster.form(3).await;
         let old = cluster.leader().await;
@@ -117,7 +117,7 @@ fn the_lead_is_handed_over_and_a_leader_that_is_dismissed_hands_it_over_too() {
 }
 
 #[test]
-fn what_cannot_be_is_refused() {
+fn invalid_membership_changes_are_rejected() {
     Cluster::run(23, async |cluster| {
         let client = cluster.form(1).await;
         let refused =
@@ -125,7 +125,7 @@ fn what_cannot_be_is_refused() {
         refused(client.dismiss(1).await);
         refused(client.seat(4711).await);
         refused(client.admit(node_id(9)).await.map(|_| ()));
-        // Who cannot be reached cannot catch up.
+        // An unreachable learner cannot catch up, so it is not promoted.
         let machine = cluster.join(&client).await;
         let member = cluster.machines[machine].member;
         cluster.kill(machine).await;
@@ -136,14 +136,14 @@ fn what_cannot_be_is_refused() {
 }
 
 #[test]
-fn garbage_waits_for_the_runs_of_a_majority() {
+fn garbage_waits_for_majority_checkpoints() {
     Cluster::run(24, async |cluster| {
         let client = cluster.form(3).await;
         let due = || cairn_state_machine::due_until(&RowsAt(cluster.node(0).inner.rows.view())).unwrap();
         for value in 0..400 {
             client.propose(vec![write(&format!("k{value}"), value)]).await.unwrap();
         }
-        within(24, "runs of all", async {
+        within(24, "checkpoints of a majority", async {
             while due() <= LogIndex(100) {
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }

@@ -1,5 +1,5 @@
-//! Clients on all nodes while machines lose their power, the network breaks, and messages are lost: nothing acknowledged
-//! is lost, and what clients saw has an order. In the end, when the faults have stopped, the cluster serves again in time.
+//! Random power failures, partitions and message loss with clients on all nodes. The history must be linearizable, and
+//! the cluster must recover promptly once the faults stop.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -24,7 +24,7 @@ const KEYS: u64 = 3;
 const CLIENTS_PER_NODE: u64 = 2;
 const FAULTS: usize = 6;
 
-/// What all clients saw, by key.
+/// The history of each key.
 type Histories = Arc<Mutex<BTreeMap<u64, Vec<Event>>>>;
 
 fn etag(value: u64) -> Etag {
@@ -37,7 +37,7 @@ fn key(number: u64) -> ObjectKey {
 
 fn value_of(view: &View, bucket: BucketId, number: u64) -> Option<u64> {
     let row = query::newest(view, bucket, &key(number)).unwrap()?;
-    let (attributes, _) = row.object().expect("nothing is deleted");
+    let (attributes, _) = row.object().expect("the test never deletes");
     Some(u128::from_be_bytes(attributes.etag.md5) as u64)
 }
 
@@ -59,7 +59,7 @@ fn put(bucket: BucketId, number: u64, value: u64, conditions: Conditions, sessio
     Operation::PutObject { bucket, key: key(number), attributes, content, conditions, session }
 }
 
-/// One client: asks, and notes what it was told, until its node is gone.
+/// A client that records its requests and responses until its node stops.
 struct Customer {
     client: Client,
     bucket: BucketId,
@@ -143,7 +143,7 @@ struct Chaos {
 }
 
 impl Chaos {
-    /// Clients of a node that has just come up.
+    /// Starts the clients of a node that has just started.
     fn serve(&mut self, node: &MetadataNode) {
         for _ in 0..CLIENTS_PER_NODE {
             let (bucket, end) = (self.bucket, self.end);
@@ -193,8 +193,8 @@ async fn chaos(cluster: &mut Cluster, voters: usize) -> (u64, usize) {
         tokio::time::sleep(Duration::from_millis(chaos.random.random_range(100..3000))).await;
         let down: Vec<_> = (0..voters).filter(|&n| cluster.machines[n].running.is_none()).collect();
         match chaos.random.random_range(0..8) {
-            0 => cluster.net.weather(STORM),
-            1 => cluster.net.weather(CALM),
+            0 => cluster.net.set_faults(STORM),
+            1 => cluster.net.set_faults(CALM),
             2 => cluster.net.part(&[]),
             3 => {
                 let apart = chaos.random.random_range(0..voters);
@@ -218,8 +218,8 @@ async fn chaos(cluster: &mut Cluster, voters: usize) -> (u64, usize) {
             }
         }
     }
-    // The faults stop. From here on everybody must be served, soon.
-    cluster.net.weather(CALM);
+    // Stop the faults. Every node must now serve requests promptly.
+    cluster.net.set_faults(CALM);
     cluster.net.part(&[]);
     for machine in 0..voters {
         if cluster.machines[machine].running.is_none() {
@@ -237,11 +237,11 @@ async fn chaos(cluster: &mut Cluster, voters: usize) -> (u64, usize) {
     tokio::time::sleep_until(chaos.end + Duration::from_secs(6)).await;
     let histories = chaos.histories.lock().unwrap().clone();
     for (number, events) in histories.iter() {
-        assert!(is_linearizable(events), "seed {seed}: no order explains key {number}");
+        assert!(is_linearizable(events), "seed {seed}: the history of key {number} is not linearizable");
     }
-    // All voters tell the same story.
+    // All voters converge to the same state.
     let mut stories = std::collections::BTreeSet::new();
-    within(seed, "the same story", async {
+    within(seed, "convergence of all voters", async {
         loop {
             let all: Vec<_> = (0..voters).map(|machine| cluster.node(machine).status()).collect();
             stories = all.iter().map(|status| (status.applied_index, status.effects_hash)).collect();
@@ -249,7 +249,7 @@ async fn chaos(cluster: &mut Cluster, voters: usize) -> (u64, usize) {
                 return;
             }
             let at: std::collections::BTreeSet<_> = all.iter().map(|status| status.applied_index).collect();
-            assert!(at.len() > 1, "seed {seed}: one index, several rows");
+            assert!(at.len() > 1, "seed {seed}: different rows at the same index");
             tokio::time::sleep(Duration::from_millis(30)).await;
         }
     })
@@ -259,7 +259,7 @@ async fn chaos(cluster: &mut Cluster, voters: usize) -> (u64, usize) {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_and_what_was_seen_has_an_order() {
+fn history_is_linearizable_under_faults() {
     let first: u64 = std::env::var("CAIRN_SEED").map_or(1, |seed| seed.parse().unwrap());
     let many = if std::env::var("CAIRN_LONG").is_ok() { 400 } else { 6 };
     let seeds = if std::env::var("CAIRN_SEED").is_ok() { 1 } else { many };
@@ -269,11 +269,11 @@ fn nothing_acknowledged_is_lost_and_what_was_seen_has_an_order() {
         let run = std::panic::catch_unwind(|| Cluster::run(seed, async |cluster| chaos(cluster, voters).await));
         events += run.unwrap_or_else(|_| panic!("CAIRN_SEED={seed} replays it")).1;
     }
-    assert!(events as u64 > seeds * 300, "{events} operations in {seeds} runs are few");
+    assert!(events as u64 > seeds * 300, "only {events} operations in {seeds} runs");
 }
 
 #[test]
-fn the_same_seed_gives_the_same_chaos() {
+fn chaos_run_is_deterministic() {
     let run = || Cluster::run(77, async |cluster| chaos(cluster, 3).await);
     assert_eq!(run(), run());
 }

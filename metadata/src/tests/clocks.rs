@@ -1,4 +1,4 @@
-//! Clocks that are wrong: what they end, and what people see of them.
+//! The effect of wrong wall clocks on object locks and timestamps.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -35,7 +35,7 @@ fn key() -> ObjectKey {
     ObjectKey::new("k").unwrap()
 }
 
-/// An empty object; its version, and its date.
+/// Puts an empty object and returns its version and timestamp.
 async fn put(client: &Client, bucket: BucketId, lock: Option<VersionLock>) -> (VersionId, WallTime) {
     let attributes = Attributes {
         size: 0,
@@ -58,7 +58,7 @@ async fn put(client: &Client, bucket: BucketId, lock: Option<VersionLock>) -> (V
     }
 }
 
-/// An object that is to stay for an hour.
+/// Puts an object with one hour of compliance retention.
 async fn put_for_an_hour(client: &Client, bucket: BucketId) -> (VersionId, WallTime) {
     let (_, now) = put(client, bucket, None).await;
     let until = WallTime(now.0 + 3_600_000);
@@ -66,7 +66,7 @@ async fn put_for_an_hour(client: &Client, bucket: BucketId) -> (VersionId, WallT
     (put(client, bucket, Some(VersionLock { retention, legal_hold: None })).await.0, until)
 }
 
-/// Whether a lock keeps it from being deleted.
+/// Tries to delete the version and returns whether a lock prevented it.
 async fn is_kept(client: &Client, bucket: BucketId, version: VersionId) -> bool {
     let (version, conditions) = (VersionChoice::Exactly(version), Conditions::default());
     match one(client, Operation::DeleteObject { bucket, key: key(), version, conditions, bypass: None }).await {
@@ -81,7 +81,7 @@ fn set(clock: &AtomicU64, ahead_ms: u64) {
 }
 
 #[test]
-fn a_leader_ten_years_ahead_ends_no_lock_and_dates_nothing_ahead() {
+fn leader_clock_far_ahead_affects_neither_locks_nor_timestamps() {
     Cluster::run(95, async |cluster| {
         cluster.form(3).await;
         let leader = cluster.leader().await;
@@ -93,10 +93,10 @@ fn a_leader_ten_years_ahead_ends_no_lock_and_dates_nothing_ahead() {
             tokio::time::sleep(Duration::from_secs(60)).await;
             assert!(is_kept(&client, bucket, version).await);
             let (_, date) = put(&client, bucket, None).await;
-            assert!(date < until, "a date of the future: {date:?}, {until:?}");
+            assert!(date < until, "timestamp in the future: {date:?}, {until:?}");
         }
-        assert_eq!(cluster.leader().await, leader, "it leads all the time");
-        // Whoever leads next does not have to wait ten years for its own clock.
+        assert_eq!(cluster.leader().await, leader, "the leader did not change");
+        // Time keeps advancing under the next leader.
         cluster.kill(leader).await;
         let before = loop {
             if let Ok(view) = client.read().await {
@@ -107,24 +107,24 @@ fn a_leader_ten_years_ahead_ends_no_lock_and_dates_nothing_ahead() {
         let (_, first) = put(&client, bucket, None).await;
         tokio::time::sleep(Duration::from_secs(300)).await;
         let (_, second) = put(&client, bucket, None).await;
-        assert!(second.0 - first.0 >= 200_000, "time stands still: {first:?}, {second:?}, behind {before}");
+        assert!(second.0 - first.0 >= 200_000, "time does not advance: {first:?}, {second:?}, after {before}");
         assert!(is_kept(&client, bucket, version).await);
         tokio::time::sleep(HOUR).await;
-        assert!(!is_kept(&client, bucket, version).await, "an hour is over by everybody's clock");
+        assert!(!is_kept(&client, bucket, version).await, "the retention has expired on every clock");
     });
 }
 
 #[test]
-fn a_majority_of_clocks_is_believed() {
+fn time_follows_majority_of_clocks() {
     Cluster::run(96, async |cluster| {
         cluster.form(3).await;
         let leader = cluster.leader().await;
         let client = cluster.node(leader).client(SessionKind::Gateway).await.unwrap();
         let bucket = locked_bucket(&client).await;
         let (version, _) = put_for_an_hour(&client, bucket).await;
-        // All were off, or asleep, for two hours.
+        // Advance the clocks by two hours one at a time, as after a long suspension.
         for machine in 0..3 {
-            assert!(is_kept(&client, bucket, version).await, "{machine} clocks say so");
+            assert!(is_kept(&client, bucket, version).await, "only {machine} clocks have advanced");
             set(&cluster.machines[(leader + machine) % 3].clock_ahead, 2 * 3_600_000);
             tokio::time::sleep(Duration::from_secs(30)).await;
             if machine == 1 {
@@ -136,7 +136,7 @@ fn a_majority_of_clocks_is_believed() {
 }
 
 #[test]
-fn who_is_alone_dates_by_its_clock_and_ends_no_lock_before_its_operator_agrees() {
+fn single_node_clock_jump_expires_no_lock_until_confirmed() {
     let mut world = World::new(97);
     let (bucket, version, until) = world.live(async |world| {
         let node = world.start().await.unwrap();
@@ -145,12 +145,12 @@ fn who_is_alone_dates_by_its_clock_and_ends_no_lock_before_its_operator_agrees()
         let (version, until) = put_for_an_hour(&client, bucket).await;
         set(&world.clock_ahead, TEN_YEARS_MS);
         assert!(is_kept(&client, bucket, version).await);
-        assert!(put(&client, bucket, None).await.1.0 > TEN_YEARS_MS, "people look at the clock");
+        assert!(put(&client, bucket, None).await.1.0 > TEN_YEARS_MS, "timestamps follow the wall clock");
         client.close().await;
         node.close().await.unwrap();
         (bucket, version, until)
     });
-    // A restart does not make the clock right.
+    // A restart does not confirm the clock.
     world.live(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;

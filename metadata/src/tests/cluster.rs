@@ -1,5 +1,4 @@
-//! Several machines and the network between them, on simulated time, from a seed: messages are late or lost, nodes lose
-//! each other, machines lose their power and come back.
+//! A simulated cluster with seeded message delay, message loss, partitions and power failures.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -34,12 +33,10 @@ pub(super) fn node_id(machine: usize) -> NodeId {
     NodeId(0xA0 + machine as u64)
 }
 
-/// What the network does to messages at the moment.
+/// The current behavior of the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Weather {
-    /// Of so many thousand messages, how many are lost.
     pub(super) lost: u32,
-    /// How long one takes, at most.
     pub(super) late: Duration,
 }
 
@@ -49,18 +46,15 @@ pub(super) const STORM: Weather = Weather { lost: 100, late: Duration::from_mill
 #[derive(Debug)]
 struct State {
     nodes: BTreeMap<NodeId, MetadataNode>,
-    /// Which part of a broken network a node is in.
     parts: BTreeMap<NodeId, u8>,
     weather: Weather,
     random: StdRng,
     calls: BTreeMap<PeerCall, u64>,
 }
 
-/// The network. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(super) struct Net(Arc<Mutex<State>>);
 
-/// One node's end of it.
 #[derive(Debug)]
 struct End {
     from: NodeId,
@@ -74,11 +68,11 @@ impl Net {
         Self(Arc::new(Mutex::new(State { nodes, parts, weather: CALM, random, calls: BTreeMap::new() })))
     }
 
-    pub(super) fn weather(&self, weather: Weather) {
+    pub(super) fn set_faults(&self, weather: Weather) {
         self.0.lock().unwrap().weather = weather;
     }
 
-    /// Those who are named hear each other alone; all others hear each other.
+    /// Separates the named machines from all others. An empty list heals the partition.
     pub(super) fn part(&self, apart: &[usize]) {
         self.0.lock().unwrap().parts = apart.iter().map(|&machine| (node_id(machine), 1)).collect();
     }
@@ -91,7 +85,6 @@ impl Net {
         self.0.lock().unwrap().calls.get(&call).copied().unwrap_or(0)
     }
 
-    /// How long a message takes, and whether it arrives.
     fn fate(&self, from: NodeId, to: NodeId) -> (Duration, bool) {
         let mut state = self.0.lock().unwrap();
         let late = u64::try_from(state.weather.late.as_millis()).unwrap();
@@ -119,8 +112,8 @@ impl Peers for End {
         let lost = |what: &str| PeerError::Unreachable(format!("{what} was lost"));
         Box::pin(async move {
             let begin = Instant::now();
-            // What is still running on a machine that has lost its power reaches nobody.
-            net.node(from).ok_or_else(|| lost("the way"))?;
+            // Tasks that are still running on a powered-off machine cannot send.
+            net.node(from).ok_or_else(|| lost("the connection"))?;
             *net.0.lock().unwrap().calls.entry(call).or_default() += 1;
             let (late, arrives) = net.fate(from, to);
             tokio::time::sleep(late).await;
@@ -128,15 +121,15 @@ impl Peers for End {
                 tokio::time::sleep_until(begin + deadline).await;
                 return Err(lost("a call"));
             }
-            let node = net.node(to).ok_or_else(|| lost("the way"))?;
+            let node = net.node(to).ok_or_else(|| lost("the connection"))?;
             let (reply, answer) = oneshot::channel();
             let asked = node.clone();
-            // What has arrived is done, whether or not somebody still waits.
+            // A delivered request is handled even if the caller has stopped waiting.
             node.inner.tasks.spawn(async move { drop(reply.send(asked.answer(call, body).await)) });
             drop(node);
             let answer = match tokio::time::timeout_at(begin + deadline, answer).await {
                 Ok(Ok(answer)) => answer?,
-                Ok(Err(_)) | Err(_) => return Err(lost("an answer")),
+                Ok(Err(_)) | Err(_) => return Err(lost("a response")),
             };
             let (late, arrives) = net.fate(to, from);
             tokio::time::sleep(late).await;
@@ -149,15 +142,14 @@ impl Peers for End {
     }
 }
 
-/// A machine: its disk, and the node on it while it runs.
+/// A disk and, while it is running, its node.
 pub(super) struct Machine {
     pub(super) files: FaultyFiles,
     pub(super) member: u64,
     pub(super) standing: Standing,
     pub(super) running: Option<MetadataNode>,
-    /// Which release runs on it.
     pub(super) function: u8,
-    /// By how many milliseconds its clock was set ahead.
+    /// The wall clock offset in milliseconds.
     pub(super) clock_ahead: Arc<AtomicU64>,
     lives: u64,
 }
@@ -167,9 +159,8 @@ pub(super) struct Cluster {
     pub(super) net: Net,
     pub(super) machines: Vec<Machine>,
     pub(super) history_bytes: u64,
-    /// Which release runs on machines that are added.
+    /// The state machine version of machines that are added later.
     pub(super) function: u8,
-    /// How often runs are read back.
     pub(super) scrub_every: Duration,
     forgetful: bool,
     entropy: Arc<SeededEntropy>,
@@ -186,7 +177,7 @@ fn blank_disk(seed: u64) -> FaultyFiles {
 }
 
 impl Cluster {
-    /// Runs a test of a seed on simulated time.
+    /// Runs a seeded test on simulated time.
     pub(super) fn run<T>(seed: u64, body: impl AsyncFnOnce(&mut Self) -> T) -> T {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let mut cluster = Self {
@@ -202,7 +193,7 @@ impl Cluster {
         runtime.block_on(body(&mut cluster))
     }
 
-    /// A machine with blank drives.
+    /// Adds a machine with empty drives.
     pub(super) fn add_machine(&mut self) -> usize {
         let files = blank_disk(self.seed + self.machines.len() as u64);
         let machine = Machine {
@@ -218,12 +209,12 @@ impl Cluster {
         self.machines.len() - 1
     }
 
-    /// Starts the node of a machine. It may not be ready.
+    /// Starts a machine's node without waiting for it to be ready.
     pub(super) async fn start(&mut self, number: usize) -> Result<MetadataNode, StartError> {
         let node = node_id(number);
         let (history_bytes, forgetful, scrub_every) = (self.history_bytes, self.forgetful, self.scrub_every);
         let machine = &mut self.machines[number];
-        assert!(machine.running.is_none(), "machine {number} runs");
+        assert!(machine.running.is_none(), "machine {number} is already running");
         machine.lives += 1;
         let files = machine.files.shared();
         let wall = 1_000_000 + machine.lives * 1_000_000 + number as u64 * 77_000;
@@ -257,8 +248,8 @@ impl Cluster {
         Ok(started)
     }
 
-    /// Starts a machine whose disk is blank as a member, and does not tell its log that there should be one. Whether the
-    /// node itself refuses.
+    /// Starts a wiped machine under its old member id with the log's own check disabled. Returns whether the node
+    /// detects the lost log.
     pub(super) async fn start_forgetful(&mut self, number: usize) -> bool {
         self.forgetful = true;
         let started = self.start(number).await;
@@ -270,7 +261,7 @@ impl Cluster {
         self.machines[number].running.clone().unwrap_or_else(|| panic!("seed {}: {number} is down", self.seed))
     }
 
-    /// Machine 0 forms a cluster; the others join it and vote.
+    /// Bootstraps machine 0 and adds the others as voters.
     pub(super) async fn form(&mut self, voters: usize) -> Client {
         let first = self.add_machine();
         self.machines[first].member = super::world::VOTER;
@@ -287,7 +278,7 @@ impl Cluster {
         client
     }
 
-    /// Another machine is admitted and follows the log.
+    /// Adds a new machine as a learner.
     pub(super) async fn join(&mut self, client: &Client) -> usize {
         let machine = self.add_machine();
         let drives = vec![NewDrive { id: DriveId(100 + machine as u64), weight: 1, label: String::new() }];
@@ -297,20 +288,20 @@ impl Cluster {
         machine
     }
 
-    /// A machine with a blank disk is admitted under a new id.
+    /// Adds a machine with an empty disk under a new member id.
     pub(super) async fn rejoin(&mut self, client: &Client, machine: usize) {
         self.machines[machine].member = client.admit(node_id(machine)).await.unwrap();
         self.machines[machine].standing = Standing::Newcomer;
         let node = self.start(machine).await.unwrap();
-        super::world::within(self.seed, "a newcomer", node.ready()).await.unwrap();
+        super::world::within(self.seed, "a new member", node.ready()).await.unwrap();
         self.machines[machine].standing = Standing::Member;
     }
 
-    /// The machine loses its power.
+    /// Simulates a power failure.
     pub(super) async fn kill(&mut self, number: usize) {
         let Some(node) = self.machines[number].running.take() else { return };
         self.net.0.lock().unwrap().nodes.remove(&node_id(number));
-        // From here on nothing that is still running on it reaches its disk.
+        // From here on, no remaining task can write to the disk.
         self.machines[number].files.power_off_after(0);
         node.inner.tasks.stopping().cancel();
         drop(node.inner.raft.shutdown().await);
@@ -318,13 +309,13 @@ impl Cluster {
         self.machines[number].files.crash();
     }
 
-    /// The machine is replaced by one with blank drives.
+    /// Replaces the machine's drives with empty ones.
     pub(super) fn wipe(&mut self, number: usize) {
         assert!(self.machines[number].running.is_none());
         self.machines[number].files = blank_disk(self.seed + 1000 + number as u64);
     }
 
-    /// The machine that leads, once there is one that the others agree on.
+    /// Waits for a leader that a quorum confirms, and returns its machine.
     pub(super) async fn leader(&self) -> usize {
         super::world::within(self.seed, "a leader", async {
             loop {

@@ -78,7 +78,7 @@ fn failing_full_compactions_do_not_stop_flushes_collection_or_purging() {
     });
 }
 
-/// Starts a node whose compactions all fail, and writes until a flush is refused because the run set is full.
+/// Starts a node whose compactions all fail, and writes until a flush fails because the run set is full.
 async fn start_with_full_run_set(world: &mut World) -> (MetadataNode, Client) {
     fail_compactions(world, |_| true);
     let node = world.start().await.unwrap();

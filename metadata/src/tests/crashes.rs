@@ -1,4 +1,4 @@
-//! Power cuts anywhere, many lives in a row: what was acknowledged is there, what was not is there whole or not at all.
+//! Repeated power failures at random points. Acknowledged proposals survive, and every proposal is atomic.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -13,7 +13,7 @@ use crate::{Client, MetadataNode};
 const WRITERS: u64 = 5;
 const LIVES: usize = 6;
 
-/// What the writers know: what was acknowledged last, and what was asked for last.
+/// The last value that a writer proposed and the last one that was acknowledged.
 #[derive(Debug, Clone, Copy, Default)]
 struct Known {
     acknowledged: u64,
@@ -50,16 +50,16 @@ async fn check(node: &MetadataNode, ledger: &Ledger, seed: u64) {
     for (writer, known) in ledger.lock().unwrap().iter_mut() {
         let left = value_of(&view, &format!("{writer}-left")).unwrap_or(0);
         let right = value_of(&view, &format!("{writer}-right")).unwrap_or(0);
-        assert_eq!(left, right, "seed {seed}: half of a proposal");
-        assert!(left >= known.acknowledged, "seed {seed}: writer {writer} was told {known:?} and finds {left}");
+        assert_eq!(left, right, "seed {seed}: a proposal was applied partially");
+        assert!(left >= known.acknowledged, "seed {seed}: writer {writer} has {known:?} but reads {left}");
         assert!(left <= known.proposed, "seed {seed}: writer {writer} never wrote {left}");
-        // What was found is found again from now on.
+        // A value that was read must survive from now on.
         known.acknowledged = left;
     }
     client.close().await;
 }
 
-/// Lives until the power goes; a start may be cut short, too.
+/// Restarts and crashes a node repeatedly, sometimes during startup.
 fn lives(seed: u64) -> Vec<(u64, u64)> {
     let mut world = World::new(seed);
     let mut random = StdRng::seed_from_u64(seed);
@@ -96,7 +96,7 @@ fn lives(seed: u64) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_and_nothing_comes_in_halves() {
+fn acknowledged_proposals_survive_crashes_atomically() {
     let first: u64 = std::env::var("CAIRN_SEED").map_or(1000, |seed| seed.parse().unwrap());
     for seed in first..first + 25 {
         let trace = std::panic::catch_unwind(|| lives(seed));
@@ -105,12 +105,12 @@ fn nothing_acknowledged_is_lost_and_nothing_comes_in_halves() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_lives() {
+fn crash_run_is_deterministic() {
     assert_eq!(lives(77), lives(77));
 }
 
-/// Writes until a merge is done or the power goes. How often the disk was changed until then, and the last value that was
-/// acknowledged.
+/// Writes until a compaction finishes or the power fails. Returns the number of disk changes until the compaction, if
+/// any, and the last acknowledged value.
 async fn write_until_merged(world: &mut World, power_off_after: Option<u64>) -> (Option<u64>, u64) {
     let node = world.start().await.unwrap();
     let client = gateway(&node).await;
@@ -130,15 +130,15 @@ async fn write_until_merged(world: &mut World, power_off_after: Option<u64>) -> 
         }
         runs = now;
     }
-    panic!("two thousand proposals and no merge");
+    panic!("no compaction after 2,000 proposals");
 }
 
 #[test]
-fn the_power_may_go_at_any_operation_around_a_merge() {
+fn crash_at_any_point_of_compaction_loses_nothing() {
     const SEED: u64 = 50;
     let (merged, _) = World::new(SEED).live(async |world| write_until_merged(world, None).await);
-    let merged = merged.expect("nothing cuts the power");
-    // The merged run is written, marked, and what it replaces is removed.
+    let merged = merged.expect("no power failure was scheduled");
+    // Covers writing the output, checkpointing it and deleting the inputs.
     for operations in merged.saturating_sub(120)..merged + 5 {
         let mut world = World::new(SEED);
         let (_, acknowledged) = world.live_and_crash(async |world| write_until_merged(world, Some(operations)).await);

@@ -1,4 +1,4 @@
-//! Leaders come and go: soon when they must, and not otherwise; and one who has been replaced answers nothing that is old.
+//! Elections happen promptly and only when needed, and a deposed leader serves no stale reads.
 
 use std::time::Duration;
 
@@ -10,25 +10,24 @@ use super::cluster::{CALM, Cluster, Weather};
 use super::world::{value_of, within, write};
 use crate::{Client, Part, ReadError};
 
-/// Leader and term, as the leader sees them.
 async fn reign(cluster: &Cluster) -> (usize, u64) {
     let leader = cluster.leader().await;
     (leader, cluster.node(leader).status().term)
 }
 
-/// Proposes until it is known to have happened.
+/// Retries a write until it is acknowledged.
 async fn insist(cluster: &Cluster, client: &Client, register: &str, value: u64) {
     within(cluster.seed, "a write", async { while client.propose(vec![write(register, value)]).await.is_err() {} })
         .await;
 }
 
 #[test]
-fn another_leads_within_three_seconds() {
+fn new_leader_is_elected_within_three_seconds() {
     for seed in 60..68 {
         Cluster::run(seed, async |cluster| {
             let voters = if seed % 2 == 0 { 3 } else { 5 };
             cluster.form(voters).await;
-            // Once the first elections are behind it.
+            // Let the initial elections finish.
             tokio::time::sleep(Duration::from_secs(5)).await;
             for _ in 0..voters / 2 {
                 let leader = cluster.leader().await;
@@ -42,11 +41,11 @@ fn another_leads_within_three_seconds() {
 }
 
 #[test]
-fn a_leader_stays_on_a_slow_and_busy_network() {
+fn leader_is_stable_on_slow_busy_network() {
     Cluster::run(70, async |cluster| {
         cluster.form(3).await;
         let before = reign(cluster).await;
-        cluster.net.weather(Weather { lost: 30, late: Duration::from_millis(100) });
+        cluster.net.set_faults(Weather { lost: 30, late: Duration::from_millis(100) });
         let mut clients = Vec::new();
         for machine in 0..3 {
             clients.push(cluster.node(machine).client(SessionKind::Gateway).await.unwrap());
@@ -58,21 +57,21 @@ fn a_leader_stays_on_a_slow_and_busy_network() {
                 let mut value = 0;
                 while Instant::now() < until {
                     value += 1;
-                    // Some are lost too often to be answered in time.
+                    // Some proposals time out because of message loss.
                     drop(client.propose(vec![write(&format!("{number}"), value)]).await);
                 }
                 value
             }
         });
         let written: u64 = join_all(busy).await.into_iter().sum();
-        assert!(written > 1000, "{written} writes are no load");
-        cluster.net.weather(CALM);
+        assert!(written > 1000, "only {written} writes");
+        cluster.net.set_faults(CALM);
         assert_eq!(reign(cluster).await, before);
     });
 }
 
 #[test]
-fn who_was_cut_off_does_not_depose_the_leader() {
+fn rejoining_follower_does_not_depose_leader() {
     Cluster::run(71, async |cluster| {
         cluster.form(5).await;
         let before = reign(cluster).await;
@@ -97,7 +96,7 @@ fn who_was_cut_off_does_not_depose_the_leader() {
 }
 
 #[test]
-fn two_minutes_without_a_quorum_end_no_session() {
+fn sessions_survive_two_minutes_without_quorum() {
     Cluster::run(81, async |cluster| {
         cluster.form(3).await;
         let mut clients = Vec::new();
@@ -106,21 +105,21 @@ fn two_minutes_without_a_quorum_end_no_session() {
         }
         let before: Vec<_> = clients.iter().map(Client::session).collect();
         let reigned = reign(cluster).await;
-        cluster.net.weather(Weather { lost: 1000, ..CALM });
+        cluster.net.set_faults(Weather { lost: 1000, ..CALM });
         tokio::time::sleep(Duration::from_secs(120)).await;
-        assert_eq!(cluster.node(reigned.0).status().part(), Part::Leads, "nobody tells it otherwise");
-        cluster.net.weather(CALM);
+        assert_eq!(cluster.node(reigned.0).status().part(), Part::Leads, "an isolated leader learns of no newer term");
+        cluster.net.set_faults(CALM);
         for client in &clients {
             insist(cluster, client, "a", 1).await;
         }
         tokio::time::sleep(Duration::from_secs(90)).await;
         let after: Vec<_> = clients.iter().map(Client::session).collect();
-        assert_eq!(before, after, "a session that was renewed when it could be goes on");
+        assert_eq!(before, after, "the sessions were renewed after the outage");
     });
 }
 
 #[test]
-fn a_leader_that_was_replaced_answers_nothing_old() {
+fn deposed_leader_serves_no_stale_reads() {
     for seed in 72..80 {
         Cluster::run(seed, async |cluster| {
             cluster.form(3).await;
@@ -130,11 +129,11 @@ fn a_leader_that_was_replaced_answers_nothing_old() {
             there.propose(vec![write("a", 1)]).await.unwrap();
             cluster.net.part(&[old]);
             insist(cluster, &other, "a", 2).await;
-            // It cannot know, so it says nothing; its rows are old.
+            // Its rows are stale, and it cannot confirm its leadership.
             assert_eq!(value_of(&there.read_stale(), "a"), Some(1));
             let answer = there.read().await;
             assert!(matches!(answer, Err(ReadError::Unavailable(_))), "seed {seed}: {answer:?}");
-            // Questions that were asked before the network healed, and are answered after.
+            // Reads that start before the partition heals and complete afterwards.
             let reads = (0..40).map(|n| {
                 let there = there.clone();
                 async move {
@@ -148,7 +147,7 @@ fn a_leader_that_was_replaced_answers_nothing_old() {
             };
             let (reads, ()) = join(join_all(reads), heal).await;
             let seen: Vec<_> = reads.into_iter().filter_map(Result::ok).map(|view| value_of(&view, "a")).collect();
-            assert!(!seen.is_empty(), "seed {seed}: nobody was answered");
+            assert!(!seen.is_empty(), "seed {seed}: no read succeeded");
             assert!(seen.iter().all(|value| *value == Some(2)), "seed {seed}: {seen:?}");
         });
     }

@@ -1,4 +1,4 @@
-//! Entries that are judged while they are written: taken over for what they are of, and for nothing else.
+//! Speculative execution: a result computed while an entry is being written is reused only for that exact entry.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ fn at(term: u64, index: u64) -> Position {
     Position { term, index }
 }
 
-/// An entry as the log has it.
+/// Encodes a log entry.
 fn entry(position: Position, operation: Operation) -> Bytes {
     let proposals = vec![Proposal { request: None, operations: vec![operation], authors: None }];
     let batch = Batch { function: FUNCTION_VERSION, time: WallTime(position.index), proposals, sure: None };
@@ -32,7 +32,7 @@ fn entry(position: Position, operation: Operation) -> Bytes {
     entry.into()
 }
 
-/// Behind the first membership.
+/// An applier that has applied the initial membership entry.
 fn applier() -> Applier {
     let files = FaultyFiles::new(1, FaultPlan::default()).shared();
     let (overlays, entropy) = (Arc::new(MemoryOverlays), SeededEntropy::new(1));
@@ -45,7 +45,7 @@ fn applier() -> Applier {
     applier
 }
 
-/// Everybody who can run has his turn, and who gives way another one.
+/// Lets other tasks run, including those that yield once.
 async fn turns() {
     for _ in 0..4 {
         tokio::task::yield_now().await;
@@ -58,28 +58,28 @@ fn apply(applier: &mut Applier, position: Position, entry: &Bytes) -> Outcome {
 }
 
 #[tokio::test]
-async fn what_was_judged_beforehand_is_taken_over_for_that_entry_alone() {
+async fn speculative_result_is_reused_only_for_same_entry() {
     let mut applier = applier();
     let foresight = applier.foresight().clone();
     tokio::spawn(foresight.clone().run(Alone::default(), CancellationToken::new()));
 
     foresight.write(entry(at(1, 1), form()));
     turns().await;
-    // Bytes that make no sense are not looked at: what stands at that place is known.
+    // The invalid payload is never decoded, because the result for this position is already known.
     let outcomes = applier.apply(at(1, 1), Content::Batch(b"")).unwrap();
     assert_eq!(outcomes, [[Outcome::Done]]);
 
-    // Another leader's entry stands where this one was written.
+    // Another leader's entry replaces the speculated one.
     foresight.write(entry(at(1, 2), form()));
     turns().await;
     assert_eq!(apply(&mut applier, at(2, 2), &entry(at(2, 2), write("a", 1))), Outcome::Done);
 
-    // The rows are not yet where this one begins.
+    // The preceding entry has not been applied yet.
     foresight.write(entry(at(2, 4), form()));
     turns().await;
     assert!(foresight.take(at(2, 4)).is_none());
 
-    // One that waits for its turn is not given up for what comes behind it.
+    // A pending result is not discarded for a later entry.
     foresight.write(entry(at(2, 3), form()));
     turns().await;
     foresight.write(entry(at(2, 4), write("a", 2)));
@@ -90,7 +90,7 @@ async fn what_was_judged_beforehand_is_taken_over_for_that_entry_alone() {
 }
 
 #[tokio::test]
-async fn rows_and_hashes_are_the_same_with_foresight_and_without() {
+async fn speculation_does_not_change_outcomes_or_hashes() {
     let (mut with, mut without) = (applier(), applier());
     let foresight = with.foresight().clone();
     tokio::spawn(foresight.clone().run(Alone::default(), CancellationToken::new()));

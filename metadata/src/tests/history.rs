@@ -1,29 +1,25 @@
-//! What clients saw of one key, and whether an order of all of it explains that: each operation takes effect at one moment
-//! between its call and its answer, one without an answer at any moment after its call, or never.
+//! A linearizability checker for one register.
+//!
+//! Each operation must take effect at one instant between its call and its response. An operation without a response
+//! may take effect at any time after its call, or never.
 
 use std::collections::HashSet;
 
 use tokio::time::Instant;
 
-/// What was asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ask {
-    /// The value.
     Read,
-    /// This value from now on.
     Write(u64),
-    /// This value, if the other one is there.
+    /// Compare-and-swap: the expected value and the new value.
     Swap(Option<u64>, u64),
 }
 
-/// What was answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Answer {
-    /// It is done.
     Done,
-    /// The other value is not there.
+    /// The compare-and-swap found another value.
     Differs,
-    /// The value is this.
     Value(Option<u64>),
 }
 
@@ -32,12 +28,12 @@ pub(super) enum Answer {
 pub(super) struct Event {
     pub(super) ask: Ask,
     pub(super) called: Instant,
-    /// None where nobody knows.
+    /// `None` if the outcome is unknown.
     pub(super) answered: Option<(Instant, Answer)>,
 }
 
 impl Event {
-    /// What the value is after it; none where it cannot have been answered so.
+    /// The register's value after this event, or `None` if the event is impossible from `value`.
     fn step(&self, value: Option<u64>) -> Option<Option<u64>> {
         let answer = self.answered.map(|(_, answer)| answer);
         match (self.ask, answer) {
@@ -45,14 +41,14 @@ impl Event {
             (Ask::Write(new), Some(Answer::Done) | None) => Some(Some(new)),
             (Ask::Swap(old, new), Some(Answer::Done) | None) => (value == old).then_some(Some(new)),
             (Ask::Swap(old, _), Some(Answer::Differs)) => (value != old).then_some(value),
-            // What was read and not answered explains nothing.
+            // A read without a response constrains nothing.
             (Ask::Read, None) => None,
-            (ask, answer) => panic!("{ask:?} is never answered {answer:?}"),
+            (ask, answer) => panic!("{ask:?} cannot have the response {answer:?}"),
         }
     }
 }
 
-/// Whether some order explains what was seen of a key that had no value at first.
+/// Whether the history of an initially empty register is linearizable.
 pub(super) fn is_linearizable(events: &[Event]) -> bool {
     let mut events: Vec<_> = events.iter().filter(|event| event.ask != Ask::Read || event.answered.is_some()).collect();
     events.sort_by_key(|event| event.called);
@@ -69,11 +65,11 @@ pub(super) fn is_linearizable(events: &[Event]) -> bool {
             continue;
         }
         let left = || events.iter().enumerate().filter(|(n, _)| !is_set(&done, *n));
-        // Whatever was called behind the first answer that is still to come cannot be before it.
-        let first_answer = left().filter_map(|(_, event)| Some(event.answered?.0)).min().expect("some are left");
+        // An event called after the earliest remaining response cannot come next.
+        let first_answer = left().filter_map(|(_, event)| Some(event.answered?.0)).min().expect("a completed event remains");
         let next = left().filter(|(_, event)| event.called <= first_answer);
         let mut steps: Vec<_> = next.filter_map(|(n, event)| Some((n, event, event.step(value)?))).collect();
-        // The last one pushed is tried first: those that were answered, the earliest first.
+        // The stack pops the last one first: completed events, earliest response first.
         steps.sort_by_key(|(_, event, _)| {
             std::cmp::Reverse(event.answered.map_or((1, event.called), |(at, _)| (0, at)))
         });
@@ -92,7 +88,7 @@ mod tests {
 
     use super::*;
 
-    /// What was asked, at which millisecond, and when what was answered.
+    /// The request, its call time in milliseconds, and the time and value of the response.
     type Line = (Ask, u64, Option<(u64, Answer)>);
 
     fn history(events: &[Line]) -> Vec<Event> {
@@ -107,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_order_explains_passes_and_nothing_else() {
+    fn checker_accepts_only_linearizable_histories() {
         use Answer::{Differs, Done, Value};
         use Ask::{Read, Swap, Write};
         let good: &[&[_]] = &[
@@ -126,7 +122,7 @@ mod tests {
             &[(Write(1), 5, None), (Read, 0, Some((4, Value(Some(1)))))],
             &[(Swap(None, 1), 0, Some((9, Done))), (Swap(None, 2), 0, Some((9, Done)))],
             &[(Write(1), 0, None), (Write(2), 1, Some((2, Done))), (Read, 3, Some((4, Value(Some(3)))))],
-            // What came back twice had two effects.
+            // The old value reappears, so the swap took effect twice.
             &[
                 (Swap(None, 1), 0, None),
                 (Read, 1, Some((2, Value(Some(1))))),

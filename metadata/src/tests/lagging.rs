@@ -1,4 +1,4 @@
-//! Members that lack log which is gone: they fetch the leader's runs, and go on from the log behind them.
+//! A member that needs purged log entries receives a snapshot of the leader's runs and continues from the log.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use super::cluster::{Cluster, STORM};
 use super::world::{until, value_of, within, write};
 use crate::{Client, PeerCall};
 
-/// Writes until the leader's log does not begin at its beginning any more.
+/// Writes until the leader purges more of its log.
 async fn fill(cluster: &Cluster, client: &Client, from: u64) -> u64 {
     let mut value = from;
-    within(cluster.seed, "a log that was cut", async {
+    within(cluster.seed, "a log purge", async {
         let leader = cluster.leader().await;
         let before = cluster.node(leader).status().purged_index;
         while cluster.node(cluster.leader().await).status().purged_index <= before {
@@ -26,7 +26,7 @@ async fn fill(cluster: &Cluster, client: &Client, from: u64) -> u64 {
 }
 
 async fn same_rows(cluster: &Cluster, machines: &[usize]) {
-    within(cluster.seed, "the same rows", async {
+    within(cluster.seed, "convergence of the rows", async {
         loop {
             let all: std::collections::BTreeSet<_> = machines
                 .iter()
@@ -43,24 +43,24 @@ async fn same_rows(cluster: &Cluster, machines: &[usize]) {
 }
 
 #[test]
-fn a_newcomer_is_sent_the_runs_when_the_log_is_cut() {
+fn new_member_receives_snapshot_after_log_purge() {
     for (seed, stormy) in [(40, false), (41, true)] {
         Cluster::run(seed, async |cluster| {
             cluster.history_bytes = 0;
             let client = cluster.form(3).await;
             let value = fill(cluster, &client, 0).await;
             if stormy {
-                cluster.net.weather(STORM);
+                cluster.net.set_faults(STORM);
             }
             let newcomer = cluster.join(&client).await;
-            cluster.net.weather(super::cluster::CALM);
+            cluster.net.set_faults(super::cluster::CALM);
             let there = cluster.node(newcomer).client(SessionKind::Gateway).await.unwrap();
             assert_eq!(value_of(&there.read().await.unwrap(), "last"), Some(value));
             let status = cluster.node(newcomer).status();
             assert!(status.run_index > status.purged_index || status.run_index.0 > 0, "{status:?}");
             client.seat(cluster.machines[newcomer].member).await.unwrap();
             same_rows(cluster, &[0, 1, 2, newcomer]).await;
-            // It goes on by itself: cuts runs, and starts from what it has.
+            // It then flushes on its own and restarts from its own disk.
             let value = fill(cluster, &client, value).await;
             drop(there);
             cluster.kill(newcomer).await;
@@ -74,7 +74,7 @@ fn a_newcomer_is_sent_the_runs_when_the_log_is_cut() {
 }
 
 #[test]
-fn a_voter_that_was_away_too_long_takes_the_runs_in_place_of_its_own() {
+fn lagging_voter_replaces_its_runs_with_snapshot() {
     for seed in 42..46 {
         Cluster::run(seed, async |cluster| {
             cluster.history_bytes = 0;
@@ -83,7 +83,7 @@ fn a_voter_that_was_away_too_long_takes_the_runs_in_place_of_its_own() {
             let away = (1 + cluster.leader().await) % 3;
             let at = cluster.node(away).status().applied_index;
             let client = if away == 0 { cluster.node(1).client(SessionKind::Gateway).await.unwrap() } else { client };
-            // One that runs and hears nothing, or one that is off.
+            // The voter is either partitioned or powered off.
             let off = seed % 2 == 0;
             if off {
                 cluster.kill(away).await
@@ -97,7 +97,7 @@ fn a_voter_that_was_away_too_long_takes_the_runs_in_place_of_its_own() {
                 cluster.net.part(&[])
             }
             let node = cluster.node(away);
-            until(seed, &node, "the runs", |status| status.purged_index > at).await;
+            until(seed, &node, "the snapshot", |status| status.purged_index > at).await;
             let there = node.client(SessionKind::Gateway).await.unwrap();
             assert_eq!(value_of(&there.read().await.unwrap(), "last"), Some(value));
             there.propose(vec![write("last", value + 1)]).await.unwrap();
@@ -107,7 +107,7 @@ fn a_voter_that_was_away_too_long_takes_the_runs_in_place_of_its_own() {
 }
 
 #[test]
-fn the_power_may_go_while_runs_come() {
+fn snapshot_transfer_survives_power_failure() {
     for operations in (0..60).step_by(3) {
         let seed = 50;
         Cluster::run(seed, async |cluster| {
@@ -132,7 +132,7 @@ fn the_power_may_go_while_runs_come() {
 }
 
 #[test]
-fn what_has_come_is_not_fetched_again_when_the_way_was_lost() {
+fn interrupted_snapshot_transfer_resumes() {
     let pieces = |cut_off: bool| {
         Cluster::run(47, async |cluster| {
             cluster.history_bytes = 0;
@@ -158,20 +158,20 @@ fn what_has_come_is_not_fetched_again_when_the_way_was_lost() {
             })
             .await;
             if cut_off {
-                // Longer than a piece is waited for, however often it is asked for.
+                // Longer than all retries of one piece.
                 cluster.net.part(&[away]);
                 tokio::time::sleep(Duration::from_secs(60)).await;
                 cluster.net.part(&[]);
             }
             let node = cluster.node(away);
-            within(47, "the runs", node.ready()).await.unwrap();
+            within(47, "the snapshot", node.ready()).await.unwrap();
             let there = node.client(SessionKind::Gateway).await.unwrap();
             assert_eq!(value_of(&there.read().await.unwrap(), "last"), Some(value));
             cluster.net.calls_of(PeerCall::Run) - before
         })
     };
     let (whole, interrupted) = (pieces(false), pieces(true));
-    assert!(whole > 8, "{whole} pieces show nothing");
-    // The piece that was under way is asked for some times more.
-    assert!(interrupted <= whole + 5, "{interrupted} pieces in place of {whole}");
+    assert!(whole > 8, "{whole} pieces are too few for this test");
+    // Only the piece that was in flight is requested again.
+    assert!(interrupted <= whole + 5, "{interrupted} pieces instead of {whole}");
 }

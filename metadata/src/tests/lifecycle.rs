@@ -1,4 +1,4 @@
-//! Forming, proposing, reading, closing, starting again; and what a node refuses to do.
+//! Bootstrap, proposals, reads, shutdown and restart of a single node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::session::Session;
 use crate::{NodeFailure, ProposeError, ReadError, StartError, View, query};
 
 #[test]
-fn what_was_acknowledged_is_read_at_once_and_after_a_restart() {
+fn acknowledged_write_is_readable_immediately_and_after_restart() {
     let mut world = World::new(1);
     let hash = world.live(async |world| {
         let node = world.start().await.unwrap();
@@ -24,7 +24,7 @@ fn what_was_acknowledged_is_read_at_once_and_after_a_restart() {
         }
         let old = client.read_stale();
         client.propose(vec![write("a", 99)]).await.unwrap();
-        assert_eq!(value_of(&old, "a"), Some(19), "a view stands still");
+        assert_eq!(value_of(&old, "a"), Some(19), "a view is immutable");
         drop(old);
         client.close().await;
         let status = node.status();
@@ -43,7 +43,7 @@ fn what_was_acknowledged_is_read_at_once_and_after_a_restart() {
 }
 
 #[test]
-fn a_view_has_the_buckets_of_its_index() {
+fn view_sees_buckets_at_its_index() {
     let mut world = World::new(9);
     world.live(async |world| {
         let node = world.start().await.unwrap();
@@ -67,7 +67,7 @@ fn a_view_has_the_buckets_of_its_index() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_log() {
+fn log_is_deterministic() {
     let life = |seed| {
         let mut world = World::new(seed);
         world.live(async |world| {
@@ -90,11 +90,11 @@ fn the_same_seed_gives_the_same_log() {
         })
     };
     assert_eq!(life(7), life(7));
-    assert_ne!(life(7).2, life(8).2, "session ids are random, and stand in the rows");
+    assert_ne!(life(7).2, life(8).2, "the rows contain random session ids");
 }
 
 #[test]
-fn nothing_waits_for_a_timer() {
+fn commits_and_reads_wait_for_no_timer() {
     let mut world = World::new(2);
     world.live(async |world| {
         let node = world.start().await.unwrap();
@@ -103,8 +103,8 @@ fn nothing_waits_for_a_timer() {
         for value in 0..50 {
             client.propose(vec![write("a", value)]).await.unwrap();
         }
-        // The only timer on the way is openraft's own, which gathers acknowledgements for a microsecond; tokio's timers
-        // are rounded up to milliseconds, and simulated time only moves by timers.
+        // Simulated time advances only through timers. The only one on this path is openraft's 1 µs acknowledgement
+        // batching, which tokio rounds up to 1 ms.
         assert!(begin.elapsed() <= Duration::from_millis(50), "{:?}", begin.elapsed());
         let begin = tokio::time::Instant::now();
         for _ in 0..50 {
@@ -115,7 +115,7 @@ fn nothing_waits_for_a_timer() {
 }
 
 #[test]
-fn readers_see_every_acknowledged_write_and_nothing_older() {
+fn reads_are_linearizable() {
     let mut world = World::new(3);
     world.live(async |world| {
         let node = world.start().await.unwrap();
@@ -145,7 +145,7 @@ fn readers_see_every_acknowledged_write_and_nothing_older() {
 }
 
 #[test]
-fn a_request_that_is_handed_in_twice_has_one_effect() {
+fn duplicate_request_has_one_effect() {
     let mut world = World::new(4);
     world.live(async |world| {
         let node = world.start().await.unwrap();
@@ -167,7 +167,7 @@ fn a_request_that_is_handed_in_twice_has_one_effect() {
 }
 
 #[test]
-fn forming_again_changes_nothing_and_another_cluster_is_refused() {
+fn bootstrap_is_idempotent_and_rejects_other_cluster() {
     let mut world = World::new(5);
     world.live(async |world| {
         let node = world.start().await.unwrap();
@@ -184,7 +184,7 @@ fn forming_again_changes_nothing_and_another_cluster_is_refused() {
 }
 
 #[test]
-fn an_entry_of_a_later_release_stops_the_node_and_every_start() {
+fn entry_of_newer_version_stops_node_and_prevents_restart() {
     let mut world = World::new(6);
     world.live(async |world| {
         let node = world.start().await.unwrap();
@@ -201,7 +201,7 @@ fn an_entry_of_a_later_release_stops_the_node_and_every_start() {
         assert!(matches!(client.read().await, Err(ReadError::Unavailable(_))));
         assert!(node.status().failure.is_some());
         drop(client);
-        let closed = within(6, "closing what has failed", node.close()).await;
+        let closed = within(6, "closing the failed node", node.close()).await;
         assert!(matches!(closed, Err(NodeFailure::Entry { .. })), "{closed:?}");
     });
     world.live(async |world| {
@@ -211,7 +211,7 @@ fn an_entry_of_a_later_release_stops_the_node_and_every_start() {
 }
 
 #[test]
-fn what_is_too_large_is_refused_and_a_closed_node_takes_nothing() {
+fn oversized_proposal_and_closed_node_return_errors() {
     let mut world = World::new(9);
     world.live(async |world| {
         let node = world.start().await.unwrap();
@@ -227,7 +227,7 @@ fn what_is_too_large_is_refused_and_a_closed_node_takes_nothing() {
 }
 
 #[test]
-fn a_crowd_travels_in_few_entries() {
+fn concurrent_proposals_are_batched() {
     let mut world = World::new(10);
     world.live(async |world| {
         let node = world.start().await.unwrap();
@@ -237,15 +237,16 @@ fn a_crowd_travels_in_few_entries() {
             let client = client.clone();
             async move { client.propose(vec![write(&format!("r{}", n % 7), n)]).await.unwrap() }
         });
-        within(10, "a crowd beyond the window", futures::future::join_all(crowd)).await;
+        within(10, "more proposals than the window holds", futures::future::join_all(crowd)).await;
         let entries = node.status().last_index.0 - before.0;
         assert!(entries < 30, "{entries} entries");
     });
 }
 
-/// Two copies, one of two drives here: everything acknowledged is read, nothing is written, and a start with both goes on.
+/// With one of two log copies missing, the node serves all acknowledged data read-only. It accepts writes again after a
+/// restart with both.
 #[test]
-fn a_log_that_is_covered_serves_reads_and_refuses_writes() {
+fn read_only_log_serves_reads_and_rejects_writes() {
     let mut world = World::new(9);
     world.drives = 2;
     world.live_and_crash(async |world| {
@@ -257,7 +258,7 @@ fn a_log_that_is_covered_serves_reads_and_refuses_writes() {
     });
     world.drives = 1;
     let refused = world.live(async |world| world.start().await.map(drop).unwrap_err());
-    assert!(matches!(refused, StartError::ReadOnly { .. }), "a node of a cluster is no reader: {refused}");
+    assert!(matches!(refused, StartError::ReadOnly { .. }), "read-only mode must be enabled explicitly: {refused}");
     world.config.serve_covered = true;
     for life in 0..2 {
         world.live_and_crash(async |world| {
@@ -266,7 +267,7 @@ fn a_log_that_is_covered_serves_reads_and_refuses_writes() {
             assert_eq!((covered.copies, covered.missing.len()), (2, 1));
             let client = gateway(&node).await;
             let view = client.read().await.unwrap();
-            assert_eq!(value_of(&view, "a"), Some(39), "life {life}");
+            assert_eq!(value_of(&view, "a"), Some(39), "start {life}");
             let refused = client.propose(vec![write("a", 99)]).await.unwrap_err();
             assert_eq!(refused, ProposeError::ReadOnly(covered));
             assert!(node.read_log(node.status().applied_index).await.is_ok());

@@ -1,4 +1,4 @@
-//! The log as people read it: every entry once and in order, with who asked and what was refused, as far back as it is kept.
+//! Reading the log: every retained entry appears once and in order, with its authors and rejections.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ async fn read_all(node: &MetadataNode, from: LogIndex) -> Vec<LogEntry> {
     }
 }
 
-/// Who wrote which value of a register.
+/// Each written register value with its author.
 fn writers(entries: &[LogEntry]) -> Vec<(u64, Option<String>)> {
     let mut found = Vec::new();
     for entry in entries {
@@ -45,7 +45,7 @@ fn bucket(name: &str) -> Operation {
 }
 
 #[test]
-fn the_log_says_who_asked_for_what_and_what_was_refused() {
+fn log_records_authors_and_rejections() {
     let mut world = World::new(70);
     let refused_at = world.live(async |world| {
         let node = world.start().await.unwrap();
@@ -63,10 +63,10 @@ fn the_log_says_who_asked_for_what_and_what_was_refused() {
         assert!(matches!(entries[0].content, LogContent::Members(_)));
         let key = Some("AKIAONE".to_owned());
         assert_eq!(writers(&entries), [(1, key.clone()), (2, key), (3, None)]);
-        // Of the first entry, which no rows belong to, nothing is remembered.
+        // The initial membership entry has no recorded outcomes.
         let has_some = |entry: &&LogEntry| entry.refused.as_ref().is_some_and(|refused| !refused.is_empty());
         let refused: Vec<_> = entries.iter().filter(has_some).collect();
-        let [refused] = refused[..] else { panic!("one entry has a refusal, not {refused:?}") };
+        let [refused] = refused[..] else { panic!("expected one entry with a rejection: {refused:?}") };
         let [(0, 0, Refusal::BucketExists { .. })] = refused.refused.as_ref().unwrap()[..] else {
             panic!("{:?}", refused.refused);
         };
@@ -76,12 +76,12 @@ fn the_log_says_who_asked_for_what_and_what_was_refused() {
     world.live(async |world| {
         let node = world.start().await.unwrap();
         let entries = read_all(&node, refused_at).await;
-        assert_eq!(entries[0].refused.as_ref().unwrap().len(), 1, "a start applies it again");
+        assert_eq!(entries[0].refused.as_ref().unwrap().len(), 1, "replay restores the rejection");
     });
 }
 
 #[test]
-fn what_is_gone_is_said_to_be_gone() {
+fn reading_purged_entries_reports_first_index() {
     let mut world = World::new(71);
     world.config.history = HistoryPolicy { age: Duration::ZERO, bytes: 0 };
     world.live(async |world| {
@@ -91,7 +91,7 @@ fn what_is_gone_is_said_to_be_gone() {
             client.propose(vec![write("k", value), write("l", value)]).await.unwrap();
         }
         until(71, &node, "a purge", |status| status.purged_index.0 > 0).await;
-        let Err(LogReadError::Gone { first }) = node.read_log(LogIndex(0)).await else { panic!("it is there") };
+        let Err(LogReadError::Gone { first }) = node.read_log(LogIndex(0)).await else { panic!("the entry was not purged") };
         assert!(first.0 > 1);
         let entries = read_all(&node, first).await;
         assert_eq!(writers(&entries).last(), Some(&(299, None)));
@@ -100,7 +100,7 @@ fn what_is_gone_is_said_to_be_gone() {
 }
 
 #[test]
-fn who_follows_the_log_is_woken_by_it() {
+fn log_reader_is_woken_by_new_entry() {
     let mut world = World::new(72);
     world.live(async |world| {
         let node = world.start().await.unwrap();
@@ -118,7 +118,7 @@ fn who_follows_the_log_is_woken_by_it() {
 }
 
 #[test]
-fn every_member_has_the_same_log_whoever_was_asked() {
+fn authors_are_replicated_to_every_member() {
     Cluster::run(73, async |cluster| {
         let client = cluster.form(3).await;
         let leader = cluster.leader().await;

@@ -1,5 +1,5 @@
-//! What the loss of a node in the middle of something leaves: each request done once or not at all, every voter back from
-//! its own disk, and an answer in time for everybody who is left without a majority.
+//! Node failures: requests take effect at most once, voters recover from their own disks, and requests without a quorum
+//! time out.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use super::world::{value_of, within, write};
 use crate::{ChangeError, ProposeError, ReadError};
 
 #[test]
-fn what_a_leader_was_killed_over_is_done_once_or_not_at_all() {
+fn requests_apply_at_most_once_when_leader_is_killed() {
     let (mut known, mut unknown) = (0, 0);
     for seed in 80..92 {
         Cluster::run(seed, async |cluster| {
@@ -31,7 +31,7 @@ fn what_a_leader_was_killed_over_is_done_once_or_not_at_all() {
                 let client = client.clone();
                 async move {
                     tokio::time::sleep(Duration::from_millis(*delay)).await;
-                    // Done twice it would be refused: the bucket exists.
+                    // A second execution would be rejected with `BucketExists`.
                     client
                         .propose(vec![Operation::CreateBucket {
                             name: name(n),
@@ -63,12 +63,12 @@ fn what_a_leader_was_killed_over_is_done_once_or_not_at_all() {
             }
         });
     }
-    // Another leader is there long before anybody gives up.
+    // A new leader is normally elected well before the requests time out.
     assert!(unknown * 20 < known, "{unknown} of {} are unknown", known + unknown);
 }
 
 #[test]
-fn every_voter_comes_back_from_its_own_disk_while_others_write() {
+fn every_voter_recovers_from_its_disk_during_writes() {
     Cluster::run(92, async |cluster| {
         cluster.form(3).await;
         let mut value = 0;
@@ -92,7 +92,7 @@ fn every_voter_comes_back_from_its_own_disk_while_others_write() {
 }
 
 #[test]
-fn without_a_majority_everybody_is_told_in_time() {
+fn requests_without_quorum_time_out() {
     Cluster::run(93, async |cluster| {
         cluster.form(3).await;
         let last = (cluster.leader().await + 1) % 3;
@@ -118,7 +118,7 @@ fn without_a_majority_everybody_is_told_in_time() {
 }
 
 #[test]
-fn a_leader_without_a_majority_can_be_closed() {
+fn leader_without_quorum_can_be_closed() {
     Cluster::run(94, async |cluster| {
         cluster.form(3).await;
         let leader = cluster.leader().await;
@@ -128,7 +128,7 @@ fn a_leader_without_a_majority_can_be_closed() {
         let asked = [1, 2].map(|value| {
             let client = client.clone();
             tokio::spawn(async move {
-                // The second comes when the first is under way, and waits behind it.
+                // The second proposal queues behind the first.
                 tokio::time::sleep(Duration::from_millis(10 * value)).await;
                 client.propose(vec![write("a", value)]).await
             })
@@ -145,7 +145,7 @@ fn a_leader_without_a_majority_can_be_closed() {
 }
 
 #[test]
-fn what_is_known_to_be_committed_is_applied_before_anybody_is_heard() {
+fn restart_applies_committed_entries_without_leader() {
     Cluster::run(95, async |cluster| {
         let client = cluster.form(3).await;
         let leader = cluster.leader().await;
@@ -157,8 +157,8 @@ fn what_is_known_to_be_committed_is_applied_before_anybody_is_heard() {
         cluster.kill(follower).await;
         cluster.net.part(&[follower]);
         let status = cluster.start(follower).await.unwrap().status();
-        assert!(status.run_index.0 + 30 < last, "the rows come from the log: {status:?}");
-        // What is committed is said with the entries behind it, so the last few are not known to be.
+        assert!(status.run_index.0 + 30 < last, "the entries must be replayed from the log: {status:?}");
+        // The commit index is stored with later entries, so the last few are not known to be committed.
         assert!(status.applied_index.0 + 10 >= last, "{last} was the last: {status:?}");
     });
 }

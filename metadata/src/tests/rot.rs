@@ -1,14 +1,14 @@
-//! Entries of the log that no drive can give back any more: the node says which, and neither guesses nor passes them over.
+//! A log entry that is corrupt on every drive stops the node with an error instead of being skipped.
 
 use cairn_state_machine::Operation;
 
 use super::world::{DRIVES, World, dir, gateway, write};
 use crate::{CutPolicy, NodeFailure, StartError};
 
-/// What the entry is made of that is to rot, so that it is found on the drives.
+/// Fills the target entry so that it can be found in the log files.
 const MARK: u8 = 0xAB;
 
-/// Flips bits in the midst of that entry, wherever it lies.
+/// Flips bits in every copy of the target entry.
 fn rot(world: &World) {
     let files = world.files.shared();
     let mut flipped = 0;
@@ -26,13 +26,13 @@ fn rot(world: &World) {
             }
         }
     }
-    assert!(flipped > 0, "the entry lies on no drive");
+    assert!(flipped > 0, "the entry was not found on any drive");
 }
 
 #[test]
-fn an_entry_that_no_drive_has_whole_is_named_and_not_passed_over() {
+fn entry_corrupt_on_all_drives_prevents_start() {
     let mut world = World::new(47);
-    // No run takes the place of the log.
+    // Avoid flushes, so that the entry must be replayed.
     world.config.cut = CutPolicy::default();
     world.live(async |world| {
         let node = world.start().await.unwrap();

@@ -1,5 +1,4 @@
-//! One function, two kinds of rows: what the log amounts to is the same in a map and in runs with an overlay, at every entry,
-//! through cuts, merges and crashes.
+//! Applying the log to an in-memory map gives the same rows as the LSM store, across flushes, compactions and crashes.
 
 use std::ops::ControlFlow;
 
@@ -17,7 +16,7 @@ use rand::{RngExt, SeedableRng};
 use super::world::{World, gateway, write};
 use crate::{Client, HistoryPolicy, LogContent, MetadataNode};
 
-/// What random clients work on.
+/// Generates random requests.
 struct Work {
     random: StdRng,
     buckets: Vec<BucketId>,
@@ -30,7 +29,7 @@ impl Work {
     }
 
     fn bucket(&mut self) -> BucketId {
-        // Now and then one that is not there.
+        // Until a bucket exists, use an unknown id.
         match self.buckets.len() {
             0 => BucketId(77),
             count => self.buckets[self.random.random_range(0..count)],
@@ -73,7 +72,7 @@ impl Work {
         }
     }
 
-    /// What one request may ask for.
+    /// Generates the operations of one request.
     fn request(&mut self, client: &Client) -> Vec<Operation> {
         let ticket = client.begin_write();
         let length = self.random.random_range(1..3000);
@@ -129,7 +128,7 @@ impl Work {
     }
 }
 
-/// Applies what the log holds from an entry on to a map.
+/// Applies the log from `next` onward to a map.
 async fn replay(node: &MetadataNode, rows: &mut MapRows, next: &mut LogIndex) {
     loop {
         let page = node.read_log(*next).await.unwrap();
@@ -161,10 +160,10 @@ fn hash(rows: &impl RowSource) -> (u64, blake3::Hash) {
 }
 
 #[test]
-fn a_map_and_the_real_rows_have_the_same_hash_after_any_operations() {
+fn map_and_lsm_store_have_same_rows() {
     for seed in 80..84 {
         let mut world = World::new(seed);
-        // All of the log is kept, so that it can be applied from the beginning; runs are cut and merged all the same.
+        // Retain the whole log for replay. Flushes and compactions still happen.
         world.config.history = HistoryPolicy { bytes: u64::MAX, ..HistoryPolicy::default() };
         let mut work = Work { random: StdRng::seed_from_u64(seed), buckets: Vec::new(), made: 0 };
         let (mut map, mut next) = (MapRows::default(), LogIndex(0));
@@ -176,13 +175,13 @@ fn a_map_and_the_real_rows_have_the_same_hash_after_any_operations() {
                     work.some(&client, 40).await;
                     let view = client.read().await.unwrap();
                     replay(&node, &mut map, &mut next).await;
-                    // The view may be of an earlier entry than the log that was read: a session is renewed at any time.
+                    // A session renewal may have been applied after the view was taken.
                     let view = if next.0 == view.index().0 + 1 { view } else { client.read_stale() };
                     assert_eq!(next.0, view.index().0 + 1, "seed {seed}");
                     let (mine, theirs) = (hash(&map), hash(&view));
-                    assert_eq!(mine, theirs, "seed {seed}, life {life}, round {round}");
+                    assert_eq!(mine, theirs, "seed {seed}, start {life}, round {round}");
                 }
-                assert!(node.status().run_index.0 > 0, "seed {seed}: no run was cut, so nothing was compared with one");
+                assert!(node.status().run_index.0 > 0, "seed {seed}: no flush happened");
             });
         }
         assert!(map.0.len() > 50 && work.made > 1, "seed {seed}: too little happened");

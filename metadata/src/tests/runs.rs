@@ -1,4 +1,4 @@
-//! Runs: cut, marked, reported; the log cut behind them; and what a failing drive does to that.
+//! Flushes, checkpoints, log purging and scrubbing, including drive failures.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ async fn fill(client: &Client, from: u64, to: u64) {
 }
 
 #[test]
-fn runs_are_cut_the_log_is_cut_and_a_restart_finds_everything() {
+fn restart_after_flush_and_purge_recovers_all_rows() {
     let mut world = World::new(40);
     world.live(async |world| {
         let node = world.start().await.unwrap();
@@ -28,7 +28,7 @@ fn runs_are_cut_the_log_is_cut_and_a_restart_finds_everything() {
         fill(&client, 0, 600).await;
         until(40, &node, "a purge", |status| status.purged_index.0 > 0).await;
         let status = node.status();
-        assert!(status.run_index > status.purged_index, "history is kept behind the newest run");
+        assert!(status.run_index > status.purged_index, "log history is retained before the checkpoint");
         assert!(status.rows.runs >= 1);
         assert_eq!(status.run_error, None);
     });
@@ -48,7 +48,7 @@ fn runs_are_cut_the_log_is_cut_and_a_restart_finds_everything() {
 }
 
 #[test]
-fn without_history_the_log_begins_behind_the_newest_run() {
+fn log_is_purged_to_checkpoint_without_retention() {
     let mut world = World::new(41);
     world.config.history = HistoryPolicy { age: Duration::ZERO, bytes: 0 };
     world.live(async |world| {
@@ -68,7 +68,7 @@ fn without_history_the_log_begins_behind_the_newest_run() {
 }
 
 #[test]
-fn garbage_gets_its_run_in_time_although_nothing_else_is_written() {
+fn garbage_triggers_flush_on_idle_node() {
     let mut world = World::new(42);
     world.config.cut = CutPolicy { garbage_age: Duration::from_secs(600), ..CutPolicy::default() };
     world.live(async |world| {
@@ -88,25 +88,25 @@ fn garbage_gets_its_run_in_time_although_nothing_else_is_written() {
         tokio::time::sleep(Duration::from_secs(620)).await;
         assert!(node.status().run_index >= garbage_at);
         let view = client.read().await.unwrap();
-        assert!(due_until(&view).unwrap() > garbage_at, "every session and every voter has passed it");
+        assert!(due_until(&view).unwrap() > garbage_at, "all watermarks and checkpoints have passed it");
         let runs = node.status().run_index;
         tokio::time::sleep(Duration::from_secs(3600)).await;
-        assert_eq!(node.status().run_index, runs, "no garbage since, so no run");
+        assert_eq!(node.status().run_index, runs, "no flush without new garbage");
     });
 }
 
 #[test]
-fn a_directory_that_fails_is_passed_over() {
+fn failing_run_directory_is_skipped() {
     let mut world = World::new(43);
     world.live(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         world.files.fail_next(Disk::SyncDir, "/d0/runs");
         fill(&client, 0, 200).await;
-        until(43, &node, "a run in spite of it", |status| status.run_index.0 > 0).await;
+        until(43, &node, "a flush despite the failure", |status| status.run_index.0 > 0).await;
         assert_eq!(node.status().run_error, None);
         let runs = world.files.shared().list(&dir(3).join("runs")).unwrap();
-        assert!(!runs.is_empty(), "the fourth directory has taken the place of the first");
+        assert!(!runs.is_empty(), "the fourth directory replaces the first");
     });
     world.files.crash();
     world.live(async |world| {
@@ -117,7 +117,7 @@ fn a_directory_that_fails_is_passed_over() {
 }
 
 #[test]
-fn a_copy_that_was_lost_is_written_again() {
+fn lost_run_copy_is_restored() {
     let mut world = World::new(44);
     world.live(async |world| {
         let node = world.start().await.unwrap();
@@ -145,7 +145,7 @@ fn a_copy_that_was_lost_is_written_again() {
 }
 
 #[test]
-fn rows_that_cannot_be_read_stop_the_node() {
+fn unreadable_rows_stop_the_node() {
     let mut world = World::new(45);
     world.live(async |world| {
         let node = world.start().await.unwrap();
@@ -155,7 +155,7 @@ fn rows_that_cannot_be_read_stop_the_node() {
         client.close().await;
         node.close().await.unwrap();
     });
-    // Every copy of every run loses its first blocks; header and footer are intact, so the runs open.
+    // Corrupt the first blocks of every copy. The headers and footers are intact, so the runs still open.
     let files = world.files.shared();
     for drive in 0..DRIVES {
         let runs = dir(drive).join("runs");
@@ -178,7 +178,7 @@ fn rows_that_cannot_be_read_stop_the_node() {
         };
         assert!(matches!(failure, NodeFailure::Rows { .. }), "{failure}");
     });
-    // From here on it is said at the start, before anything is believed.
+    // Later starts verify the runs and fail immediately.
     world.live(async |world| {
         let error = world.start().await.err().unwrap();
         assert!(matches!(error, StartError::Rows(_)), "{error}");
@@ -186,7 +186,7 @@ fn rows_that_cannot_be_read_stop_the_node() {
 }
 
 #[test]
-fn a_copy_that_rots_while_nobody_reads_it_is_found_and_written_again() {
+fn scrub_repairs_corrupt_run_copy() {
     let mut world = World::new(46);
     world.config.scrub_every = Duration::from_secs(3600);
     world.live(async |world| {
@@ -206,7 +206,7 @@ fn a_copy_that_rots_while_nobody_reads_it_is_found_and_written_again() {
         let before = bytes();
         world.files.flip_bit(&path, 4300, 3).unwrap();
         assert_ne!(bytes(), before);
-        // The first round begins a minute after the start; before the next run takes this one's place.
+        // The first scrub starts after a minute, before another run replaces this one.
         tokio::time::sleep(Duration::from_secs(90)).await;
         assert_eq!(bytes(), before);
         assert_eq!(node.status().run_error, None);
@@ -215,7 +215,7 @@ fn a_copy_that_rots_while_nobody_reads_it_is_found_and_written_again() {
 }
 
 #[test]
-fn what_rots_on_a_drive_that_came_later_is_written_again_there() {
+fn scrub_repairs_run_copy_on_added_drive() {
     let mut world = World::new(49);
     world.config.scrub_every = Duration::from_secs(3600);
     world.live(async |world| {
@@ -227,12 +227,12 @@ fn what_rots_on_a_drive_that_came_later_is_written_again_there() {
         let runs = |drive: u64| dir(drive).join("runs");
         let names =
             |drive: u64| files.list(&runs(drive)).unwrap().into_iter().map(|entry| entry.name).collect::<Vec<String>>();
-        // Two of the drives go, and two others come.
+        // Replace two of the drives.
         for drive in [4, 5] {
             files.create_dir_all(&runs(drive)).unwrap();
         }
         node.set_run_places(RunPlaces { directories: [2, 3, 4, 5].map(runs).to_vec(), copies: 3 });
-        within(49, "copies on the drives that came", async {
+        within(49, "copies on the new drives", async {
             while names(4).is_empty() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
@@ -253,13 +253,13 @@ fn what_rots_on_a_drive_that_came_later_is_written_again_there() {
         assert_ne!(bytes(), before);
         tokio::time::sleep(Duration::from_secs(90)).await;
         assert_eq!(bytes(), before);
-        assert_eq!((names(0), names(1)), (vec![], vec![]), "nothing is written where drives have gone");
+        assert_eq!((names(0), names(1)), (vec![], vec![]), "nothing is written to removed drives");
         assert!(node.status().failure.is_none() && node.status().run_error.is_none());
     });
 }
 
 #[test]
-fn one_nodes_rotten_runs_are_replaced_by_what_the_others_have() {
+fn node_with_corrupt_runs_stops_and_can_rejoin() {
     Cluster::run(48, async |cluster| {
         (cluster.history_bytes, cluster.scrub_every) = (0, Duration::from_secs(600));
         let client = cluster.form(3).await;
@@ -274,8 +274,8 @@ fn one_nodes_rotten_runs_are_replaced_by_what_the_others_have() {
                 cluster.machines[away].files.flip_bit(&runs.join(&run.name), 4300, 3).unwrap();
             }
         }
-        // Nobody asks it for the row that is gone; it finds out by itself, and stops rather than go on with a hole.
-        let failure = within(48, "what it finds", cluster.node(away).failed()).await;
+        // The scrub finds the corruption without any client read, and the node stops.
+        let failure = within(48, "the scrub failure", cluster.node(away).failed()).await;
         assert!(matches!(failure, NodeFailure::Rows { .. }), "{failure}");
         cluster.kill(away).await;
         client.propose(vec![write("last", 1000)]).await.unwrap();
@@ -283,7 +283,7 @@ fn one_nodes_rotten_runs_are_replaced_by_what_the_others_have() {
             Err(StartError::Rows(error)) => assert!(error.to_string().contains("block"), "{error}"),
             other => panic!("{:?}", other.map(|node| node.status())),
         }
-        // Once the others have given it another id, and not before, its old log and its runs go.
+        // The node recovers by rejoining with empty drives under a new member id.
         cluster.wipe(away);
         cluster.rejoin(&client, away).await;
         client.seat(cluster.machines[away].member).await.unwrap();

@@ -1,4 +1,4 @@
-//! Sessions: renewed, ended, expired, replaced; and what they publish.
+//! Session renewal, expiry and replacement, and the watermarks that sessions publish.
 
 use std::time::Duration;
 
@@ -16,14 +16,14 @@ fn session(node: &MetadataNode, id: SessionId) -> Option<SessionRow> {
 }
 
 #[test]
-fn a_session_is_renewed_and_idles_quietly() {
+fn idle_session_is_renewed_with_few_entries() {
     let mut world = World::new(20);
     world.live(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         let before = node.status().last_index.0;
         tokio::time::sleep(Duration::from_secs(100)).await;
-        let row = session(&node, client.session()).expect("it lives");
+        let row = session(&node, client.session()).expect("the session is alive");
         assert!(row.renewed > row.registered);
         let entries = node.status().last_index.0 - before;
         assert!((8..=11).contains(&entries), "{entries} entries in 100 idle seconds");
@@ -33,7 +33,7 @@ fn a_session_is_renewed_and_idles_quietly() {
 }
 
 #[test]
-fn the_last_clone_that_goes_ends_the_session() {
+fn dropping_last_client_clone_ends_session() {
     let mut world = World::new(21);
     world.live(async |world| {
         let node = world.start().await.unwrap();
@@ -49,7 +49,7 @@ fn the_last_clone_that_goes_ends_the_session() {
 }
 
 #[test]
-fn tickets_and_views_hold_back_what_is_published() {
+fn tickets_and_views_hold_back_watermarks() {
     let mut world = World::new(22);
     world.live(async |world| {
         let node = world.start().await.unwrap();
@@ -80,7 +80,7 @@ fn tickets_and_views_hold_back_what_is_published() {
 }
 
 #[test]
-fn a_client_whose_session_was_ended_begins_another() {
+fn client_replaces_ended_session() {
     let mut world = World::new(23);
     world.live(async |world| {
         let node = world.start().await.unwrap();
@@ -96,12 +96,12 @@ fn a_client_whose_session_was_ended_begins_another() {
         let other = client.session();
         assert!(session(&node, other).is_some());
         client.close().await;
-        assert!(session(&node, other).is_none(), "closing ends the session that there is, whatever it was before");
+        assert!(session(&node, other).is_none(), "closing ends the replacement session");
     });
 }
 
 #[test]
-fn a_silent_session_expires_after_a_whole_term_and_a_renewed_one_does_not() {
+fn only_unrenewed_session_expires() {
     let mut world = World::new(24);
     world.live(async |world| {
         let node = world.start().await.unwrap();
@@ -112,7 +112,7 @@ fn a_silent_session_expires_after_a_whole_term_and_a_renewed_one_does_not() {
         node.inner.proposer.without_session(&[register]).await.unwrap();
         let term = node.inner.config.sessions.term;
         tokio::time::sleep(term - Duration::from_secs(1)).await;
-        assert!(session(&node, silent).is_some(), "its term is not over");
+        assert!(session(&node, silent).is_some(), "the session has not timed out yet");
         tokio::time::sleep(term / 2).await;
         assert!(session(&node, silent).is_none());
         assert!(session(&node, client.session()).is_some());
@@ -120,7 +120,7 @@ fn a_silent_session_expires_after_a_whole_term_and_a_renewed_one_does_not() {
 }
 
 #[test]
-fn sessions_of_the_process_before_are_gone_when_the_node_is_ready() {
+fn restart_ends_sessions_of_previous_process() {
     let mut world = World::new(25);
     let old = world.live_and_crash(async |world| {
         let node = world.start().await.unwrap();
@@ -140,7 +140,7 @@ fn sessions_of_the_process_before_are_gone_when_the_node_is_ready() {
 }
 
 #[test]
-fn registering_for_an_unknown_node_is_refused() {
+fn session_for_unknown_node_is_rejected() {
     let mut world = World::new(26);
     world.live(async |world| {
         let node = world.start().await.unwrap();

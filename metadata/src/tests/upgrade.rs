@@ -1,5 +1,4 @@
-//! Two releases in one cluster: node after node is replaced while clients write, and the log changes its version when all have
-//! been.
+//! Rolling upgrades: nodes are upgraded one by one under load, and the state machine version rises once all support it.
 
 use std::time::Duration;
 
@@ -34,12 +33,12 @@ async fn insist(cluster: &Cluster, client: &Client, value: u64) {
     within(cluster.seed, "a write", async { while client.propose(vec![write("a", value)]).await.is_err() {} }).await;
 }
 
-/// What only the new release knows.
+/// A proposal that requires the new version.
 fn newer() -> Vec<Operation> {
     vec![Operation::RaiseFunction { to: FUNCTION_VERSION }, write("b", 1)]
 }
 
-/// Replaces the release of a machine.
+/// Restarts a machine with the new release.
 async fn upgrade(cluster: &mut Cluster, machine: usize) -> MetadataNode {
     cluster.kill(machine).await;
     cluster.machines[machine].function = FUNCTION_VERSION;
@@ -49,7 +48,7 @@ async fn upgrade(cluster: &mut Cluster, machine: usize) -> MetadataNode {
 }
 
 async fn raised(cluster: &Cluster, client: &Client) {
-    within(cluster.seed, "a raised version", async {
+    within(cluster.seed, "the version upgrade", async {
         loop {
             if let Ok(view) = client.read().await
                 && ClusterRow::get(&view, &()).unwrap().unwrap().function == FUNCTION_VERSION
@@ -63,7 +62,7 @@ async fn raised(cluster: &Cluster, client: &Client) {
 }
 
 #[test]
-fn node_after_node_is_upgraded_while_clients_write() {
+fn rolling_upgrade_succeeds_during_writes() {
     Cluster::run(98, async |cluster| {
         cluster.function = OLD;
         cluster.form(3).await;
@@ -72,7 +71,7 @@ fn node_after_node_is_upgraded_while_clients_write() {
             insist(cluster, &other, 10 + machine as u64).await;
             let answer = other.propose(newer()).await;
             assert_eq!(answer, Err(ProposeError::NotYet { needs: FUNCTION_VERSION }), "{machine} are upgraded");
-            // Until the last one is, time changes nothing.
+            // The version does not rise while an old node remains.
             tokio::time::sleep(Duration::from_secs(60)).await;
             let node = cluster.node(cluster.leader().await);
             assert!(versions(&node, LogIndex(0)).await.iter().all(|version| *version == OLD));
@@ -87,8 +86,8 @@ fn node_after_node_is_upgraded_while_clients_write() {
         let found = versions(&cluster.node(0), LogIndex(0)).await;
         let first = found.iter().position(|version| *version == FUNCTION_VERSION).unwrap();
         assert!(found[..first].iter().all(|version| *version == OLD));
-        assert!(found[first..].iter().all(|version| *version == FUNCTION_VERSION), "and never back");
-        // Old entries and new ones gave everybody the same rows.
+        assert!(found[first..].iter().all(|version| *version == FUNCTION_VERSION), "the version never decreases");
+        // All nodes have the same rows after entries of both versions.
         let index = client.read().await.unwrap().index();
         for machine in 0..3 {
             until(98, &cluster.node(machine), "the rows", |status| status.applied_index >= index).await;
@@ -98,7 +97,7 @@ fn node_after_node_is_upgraded_while_clients_write() {
             hashes.iter().all(|status| status.effects_hash == hashes[0].effects_hash
                 || status.applied_index != hashes[0].applied_index)
         );
-        // An older release that comes back stops and says why; the others go on.
+        // A downgraded node stops with an explanation, and the others continue.
         cluster.kill(2).await;
         cluster.machines[2].function = OLD;
         let too_new = |cause: &NodeFailure| cause.to_string().contains(&format!("up to {OLD}"));
@@ -106,7 +105,7 @@ fn node_after_node_is_upgraded_while_clients_write() {
             Err(StartError::Stopped(cause)) => assert!(too_new(&cause), "{cause}"),
             Err(error) => panic!("{error}"),
             Ok(node) => {
-                let cause = within(98, "a refusal", node.failed()).await;
+                let cause = within(98, "the node to stop", node.failed()).await;
                 assert!(too_new(&cause), "{cause}");
             }
         }
@@ -118,7 +117,7 @@ fn node_after_node_is_upgraded_while_clients_write() {
 }
 
 #[test]
-fn a_member_that_is_away_holds_the_version_back_until_it_is_dismissed() {
+fn unavailable_member_blocks_upgrade_until_removed() {
     Cluster::run(99, async |cluster| {
         cluster.function = OLD;
         let client = cluster.form(3).await;

@@ -1,4 +1,4 @@
-//! Three and five voters: every node serves, a leader may go, a minority refuses in time, all may restart.
+//! Clusters of three and five voters: serving from any node, failover, partitions and restarts.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::world::{value_of, within, write};
 use crate::{PeerCall, PeerError, ProposeError, ReadError, Standing, StartError};
 
 #[test]
-fn every_node_writes_and_reads_what_the_others_wrote() {
+fn every_node_reads_writes_of_others() {
     Cluster::run(1, async |cluster| {
         cluster.form(3).await;
         let mut clients = Vec::new();
@@ -28,7 +28,7 @@ fn every_node_writes_and_reads_what_the_others_wrote() {
                 }
             }
         }
-        // Voters that have applied the same have the same rows.
+        // Voters at the same index have the same rows.
         let index = clients[0].read().await.unwrap().index();
         let hash = async |machine: usize| {
             assert!(cluster.node(machine).inner.has_applied(index).await);
@@ -41,20 +41,20 @@ fn every_node_writes_and_reads_what_the_others_wrote() {
 }
 
 #[test]
-fn who_decides_alone_asks_nobody_until_somebody_else_takes_part() {
+fn sole_member_reads_locally_until_another_joins() {
     Cluster::run(5, async |cluster| {
         let client = cluster.form(1).await;
         client.read().await.unwrap();
         client.propose(vec![write("a", 1)]).await.unwrap();
-        let at_once = client.read().now_or_never().expect("nobody is asked").unwrap();
+        let at_once = client.read().now_or_never().expect("a sole member reads without waiting").unwrap();
         assert_eq!(value_of(&at_once, "a"), Some(1));
         let second = cluster.join(&client).await;
-        // Whoever only follows has readers too, and may have applied what is not applied here yet.
+        // A learner also serves reads, and may have applied entries that this node has not.
         client.read().await.unwrap();
-        assert!(client.read().now_or_never().is_none(), "another one has the log");
+        assert!(client.read().now_or_never().is_none(), "a learner has joined");
         client.seat(cluster.machines[second].member).await.unwrap();
-        assert!(client.read().now_or_never().is_none(), "another one votes, and might lead");
-        // With the lead elsewhere, what is written there is seen here.
+        assert!(client.read().now_or_never().is_none(), "another voter might be the leader");
+        // A write through the other voter is visible here.
         let other = cluster.node(second).client(SessionKind::Gateway).await.unwrap();
         other.propose(vec![write("a", 2)]).await.unwrap();
         assert_eq!(value_of(&client.read().await.unwrap(), "a"), Some(2));
@@ -62,7 +62,7 @@ fn who_decides_alone_asks_nobody_until_somebody_else_takes_part() {
 }
 
 #[test]
-fn many_proposals_of_a_follower_travel_in_few_messages() {
+fn follower_batches_forwarded_proposals() {
     Cluster::run(2, async |cluster| {
         cluster.form(3).await;
         let leader = cluster.leader().await;
@@ -81,7 +81,7 @@ fn many_proposals_of_a_follower_travel_in_few_messages() {
 }
 
 #[test]
-fn many_readers_of_a_follower_share_few_questions() {
+fn follower_batches_read_index_requests() {
     Cluster::run(10, async |cluster| {
         cluster.form(3).await;
         let follower = (cluster.leader().await + 1) % 3;
@@ -92,12 +92,12 @@ fn many_readers_of_a_follower_share_few_questions() {
             assert_eq!(value_of(&view.unwrap(), "a"), Some(1));
         }
         let questions = cluster.net.calls_of(PeerCall::ReadIndex) - before;
-        assert!((1..=20).contains(&questions), "{questions} questions");
+        assert!((1..=20).contains(&questions), "{questions} read index requests");
     });
 }
 
 #[test]
-fn who_reads_behind_a_question_that_nobody_answers_is_told_in_time() {
+fn reads_queued_behind_lost_read_index_time_out() {
     Cluster::run(11, async |cluster| {
         cluster.form(3).await;
         let lonely = (cluster.leader().await + 1) % 3;
@@ -120,7 +120,7 @@ fn who_reads_behind_a_question_that_nobody_answers_is_told_in_time() {
 }
 
 #[test]
-fn a_member_whose_rows_are_not_those_of_the_others_is_named() {
+fn diverged_member_is_reported() {
     Cluster::run(12, async |cluster| {
         let client = cluster.form(3).await;
         let leader = cluster.leader().await;
@@ -129,7 +129,7 @@ fn a_member_whose_rows_are_not_those_of_the_others_is_named() {
             for value in 0..200 {
                 client.propose(vec![write("a", value)]).await.unwrap();
             }
-            // The leader asks every ten seconds.
+            // The leader probes the members every ten seconds.
             tokio::time::sleep(Duration::from_secs(25)).await;
             assert_eq!(Vec::from_iter(cluster.node(leader).status().astray), expected);
             cluster.node(follower).inner.applied.go_astray();
@@ -138,7 +138,7 @@ fn a_member_whose_rows_are_not_those_of_the_others_is_named() {
 }
 
 #[test]
-fn the_others_go_on_when_the_leader_goes() {
+fn cluster_survives_leader_failure() {
     for (seed, voters, losses) in [(3, 3, 1), (4, 5, 2)] {
         Cluster::run(seed, async |cluster| {
             cluster.form(voters).await;
@@ -157,7 +157,7 @@ fn the_others_go_on_when_the_leader_goes() {
 }
 
 #[test]
-fn a_minority_refuses_within_its_deadline_and_comes_back_by_itself() {
+fn minority_times_out_and_recovers_after_partition() {
     Cluster::run(5, async |cluster| {
         cluster.form(3).await;
         let leader = cluster.leader().await;
@@ -171,11 +171,11 @@ fn a_minority_refuses_within_its_deadline_and_comes_back_by_itself() {
             assert!(matches!(written, Err(ProposeError::Unavailable(_))), "{written:?}");
             assert!(matches!(read, Err(ReadError::Unavailable(_))), "{read:?}");
             assert!(begin.elapsed() <= Duration::from_secs(6), "{:?}", begin.elapsed());
-            // The others have gone on meanwhile.
+            // The majority continues.
             let other = cluster.node((leader + 2) % 3).client(SessionKind::Gateway).await.unwrap();
             other.propose(vec![write("b", 3)]).await.unwrap();
             cluster.net.part(&[]);
-            let seen = within(5, "the way back", async {
+            let seen = within(5, "recovery after the partition", async {
                 loop {
                     if let Ok(view) = client.read().await {
                         return value_of(&view, "b");
@@ -190,7 +190,7 @@ fn a_minority_refuses_within_its_deadline_and_comes_back_by_itself() {
 }
 
 #[test]
-fn all_may_lose_their_power_at_once() {
+fn cluster_survives_total_power_failure() {
     Cluster::run(6, async |cluster| {
         let client = cluster.form(3).await;
         client.propose(vec![write("a", 1)]).await.unwrap();
@@ -213,18 +213,18 @@ fn all_may_lose_their_power_at_once() {
 }
 
 #[test]
-fn a_request_has_one_effect_however_often_it_is_lost() {
+fn request_has_one_effect_despite_message_loss() {
     Cluster::run(7, async |cluster| {
         cluster.form(3).await;
         let leader = cluster.leader().await;
         let client = cluster.node((leader + 1) % 3).client(SessionKind::Gateway).await.unwrap();
-        cluster.net.weather(STORM);
+        cluster.net.set_faults(STORM);
         let mut unknown = 0;
         for n in 0..60 {
             let name = cairn_core::BucketName::new(format!("bucket-{n}")).unwrap();
             let create =
                 cairn_state_machine::Operation::CreateBucket { name, owner: "root".into(), lock: None, acl: None };
-            // Done twice it would be refused: the bucket exists.
+            // A second execution would be rejected with `BucketExists`.
             match client.propose(vec![create]).await {
                 Ok(outcomes) => {
                     assert!(matches!(outcomes[..], [cairn_state_machine::Outcome::BucketCreated(_)]), "{outcomes:?}");
@@ -234,12 +234,12 @@ fn a_request_has_one_effect_however_often_it_is_lost() {
             }
         }
         assert!(unknown < 30, "{unknown} of 60 are unknown");
-        cluster.net.weather(CALM);
+        cluster.net.set_faults(CALM);
     });
 }
 
 #[test]
-fn a_voter_that_has_forgotten_is_refused_and_joins_under_another_id() {
+fn voter_with_lost_log_must_rejoin_under_new_id() {
     Cluster::run(8, async |cluster| {
         cluster.form(3).await;
         let client = cluster.node(0).client(SessionKind::Gateway).await.unwrap();
@@ -247,8 +247,8 @@ fn a_voter_that_has_forgotten_is_refused_and_joins_under_another_id() {
         cluster.kill(2).await;
         cluster.wipe(2);
         let old = cluster.machines[2].member;
-        assert!(matches!(cluster.start(2).await, Err(StartError::Log(_))), "the log itself refuses");
-        // Also where nobody told the log that it was formed.
+        assert!(matches!(cluster.start(2).await, Err(StartError::Log(_))), "the log detects the loss");
+        // The node also detects it if the log is not expected to exist.
         assert!(cluster.start_forgetful(2).await);
         // That attempt has written an epoch under the old id.
         cluster.wipe(2);
@@ -259,7 +259,7 @@ fn a_voter_that_has_forgotten_is_refused_and_joins_under_another_id() {
         let members = cluster.node(2).status().members;
         assert_eq!(members.iter().filter(|member| member.votes).count(), 3);
         assert!(members.iter().all(|member| member.member != old), "{members:?}");
-        // It counts: with it, one of the others may go.
+        // The new voter counts toward the quorum, so another node may fail.
         let client = cluster.node(2).client(SessionKind::Gateway).await.unwrap();
         cluster.kill(1).await;
         client.propose(vec![write("a", 2)]).await.unwrap();
@@ -267,7 +267,7 @@ fn a_voter_that_has_forgotten_is_refused_and_joins_under_another_id() {
 }
 
 #[test]
-fn who_has_no_log_gives_no_vote_and_strangers_are_refused() {
+fn node_without_log_does_not_vote_and_invalid_calls_are_rejected() {
     Cluster::run(9, async |cluster| {
         let client = cluster.form(1).await;
         let machine = cluster.add_machine();
@@ -275,13 +275,13 @@ fn who_has_no_log_gives_no_vote_and_strangers_are_refused() {
         cluster.machines[machine].standing = Standing::Newcomer;
         let newcomer = cluster.start(machine).await.unwrap();
         let ask = |node: crate::MetadataNode, call, body: bytes::Bytes| async move { node.answer(call, body).await };
-        // A candidacy for member 55: version, length of the head, [55, [9, 1, false], null, false].
+        // A vote request for member 55: version, header length, [55, [9, 1, false], null, false].
         let candidacy = |to: u8| bytes::Bytes::from(vec![1, 0, 0, 0, 9, 0x84, 0x18, to, 0x83, 9, 1, 0xf4, 0xf6, 0xf4]);
         for call in [PeerCall::Vote, PeerCall::PreVote] {
             let answer = ask(newcomer.clone(), call, candidacy(55)).await;
             assert!(matches!(&answer, Err(PeerError::Refused(why)) if why.contains("no log")), "{answer:?}");
             let answer = ask(newcomer.clone(), call, candidacy(56)).await;
-            assert!(matches!(&answer, Err(PeerError::Refused(why)) if why.contains("meant")), "{answer:?}");
+            assert!(matches!(&answer, Err(PeerError::Refused(why)) if why.contains("is for member 56")), "{answer:?}");
         }
         for call in PeerCall::ALL {
             for body in [&[][..], &[0], &[2, 0, 0, 0, 0], &[1, 255, 255, 255, 255], &[1; 40]] {

@@ -1,4 +1,4 @@
-//! A machine with four drives that can lose its power, and the lives that a node leads on it.
+//! A simulated machine with four drives, on which a node can be started and crashed repeatedly.
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -23,12 +23,12 @@ pub(super) const NODE: NodeId = NodeId(0xA0);
 pub(super) const VOTER: u64 = 1;
 pub(super) const DRIVES: u64 = 4;
 
-/// Time that stands still unless everyone waits.
+/// A clock on tokio's paused time, which advances only when all tasks are idle.
 #[derive(Debug)]
 pub(super) struct PausedClock {
     pub(super) start: Instant,
     pub(super) wall: u64,
-    /// By how many milliseconds somebody has set it ahead.
+    /// The wall clock offset in milliseconds.
     pub(super) ahead: Arc<AtomicU64>,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct World {
     pub(super) files: FaultyFiles,
     pub(super) config: NodeConfig,
     pub(super) clock_ahead: Arc<AtomicU64>,
-    /// How many drives are here.
+    /// The number of drives that are present.
     pub(super) drives: u64,
     entropy: Arc<SeededEntropy>,
     lives: u64,
@@ -66,14 +66,14 @@ impl World {
         let directories = (0..DRIVES).map(|drive| dir(drive).join("runs")).collect();
         let mut config = NodeConfig::new(NODE, VOTER, directories, 3);
         config.work = Work::Inline;
-        // Small enough that some dozens of proposals make a run, and some runs cut the log.
+        // Small enough that a few dozen proposals cause a flush, and a few flushes cause a log purge.
         config.cut = CutPolicy { overlay_bytes: 8 << 10, log_bytes: 16 << 10, garbage_age: Duration::from_secs(600) };
         config.history = HistoryPolicy { age: Duration::from_secs(3600), bytes: 24 << 10 };
         let clock_ahead = Arc::default();
         Self { files, config, clock_ahead, drives: DRIVES, entropy: SeededEntropy::new(seed), lives: 0, formed: false }
     }
 
-    /// Starts a node on the machine as it is, and forms it the first time.
+    /// Starts a node, bootstrapping it on the first start.
     pub(super) async fn start(&mut self) -> Result<MetadataNode, StartError> {
         let files = self.files.shared();
         let (wall, ahead) = (1_000_000 + self.lives * 1_000_000_000, self.clock_ahead.clone());
@@ -100,14 +100,14 @@ impl World {
         Ok(node)
     }
 
-    /// One life: whatever is still running when the body returns is gone at once, as in a kill.
+    /// Runs one process lifetime. Tasks that are still running afterwards are dropped, as by a kill.
     pub(super) fn live<T>(&mut self, body: impl AsyncFnOnce(&mut Self) -> T) -> T {
         self.lives += 1;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(body(self))
     }
 
-    /// One life that ends with its power.
+    /// Like [`Self::run`], followed by a power failure.
     pub(super) fn live_and_crash<T>(&mut self, body: impl AsyncFnOnce(&mut Self) -> T) -> T {
         let result = self.live(body);
         self.files.crash();
@@ -136,7 +136,7 @@ pub(super) async fn gateway(node: &MetadataNode) -> Client {
     node.client(SessionKind::Gateway).await.unwrap()
 }
 
-/// Access keys serve as registers: the machine takes any id and any short secret, and the last write wins.
+/// Access keys serve as registers: any id and any short secret are accepted, and the last write wins.
 pub(super) fn write(register: &str, value: u64) -> Operation {
     Operation::PutAccessKey { id: register.to_owned(), sealed_secret: value.to_be_bytes().to_vec().into(), root: false }
 }
@@ -146,15 +146,15 @@ pub(super) fn value_of(view: &View, register: &str) -> Option<u64> {
     Some(u64::from_be_bytes(row.sealed_secret.as_slice().try_into().unwrap()))
 }
 
-/// Fails the test, with the seed that replays it, when nothing has come of something for an hour of simulated time.
+/// Fails the test and prints the seed if `future` takes more than an hour of simulated time.
 pub(super) async fn within<T>(seed: u64, what: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(Duration::from_secs(3600), future).await {
         Ok(done) => done,
-        Err(_) => panic!("seed {seed}: nothing came of {what}"),
+        Err(_) => panic!("seed {seed}: timed out waiting for {what}"),
     }
 }
 
-/// Waits until the status is as it should be.
+/// Waits until the node's status satisfies `holds`.
 pub(super) async fn until(seed: u64, node: &MetadataNode, what: &str, holds: impl Fn(&crate::MetadataStatus) -> bool) {
     within(seed, what, async {
         while !holds(&node.status()) {

@@ -1,6 +1,5 @@
-//! What an entry costs: 64 small PUTs that share a stripe, as a busy gateway proposes them, and 64 that each bring their
-//! own, as the first release of a client would; and one of the 157 steps in which 10,000 parts become an object. Rows stand
-//! in a map, so this is the function's cost and not the storage's.
+//! Measures applying one entry: 64 small PUTs that share a stripe, 64 PUTs with a stripe each, and one of the 157 steps
+//! that complete a 10,000-part upload. The rows are in a map, so storage costs are excluded.
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -44,7 +43,7 @@ impl Log {
 
     fn apply(&mut self, batch: &Batch) -> Vec<Outcome> {
         self.index += 1;
-        let applied = apply(&self.rows, LogIndex(self.index), batch).expect("rows in a map are there");
+        let applied = apply(&self.rows, LogIndex(self.index), batch).expect("map rows are readable");
         self.rows.apply(applied.effects);
         applied.outcomes.into_iter().flatten().collect()
     }
@@ -99,7 +98,7 @@ fn put(bucket: BucketId, key: u64, stripe: StripeId, ordinal: u16) -> Operation 
         acl: None,
         encryption: None,
     };
-    // Spread, so that keys do not arrive in their own order.
+    // Scatter the keys so that they are not inserted in order.
     let key = format!("photos/{:016x}.jpg", key.wrapping_mul(0x9E37_79B9_7F4A_7C15));
     Operation::PutObject {
         bucket,
@@ -131,7 +130,7 @@ fn alone(bucket: BucketId, first: u64, counter: u64) -> Vec<Vec<Operation>> {
     (0..PUTS).map(one).collect()
 }
 
-/// An upload of 64 parts of eight extents, and the operation that puts them on a page.
+/// Creates an upload of 64 parts with eight extents each, and returns the operation that lists them on a page.
 fn page_of_parts(log: &mut Log, bucket: BucketId) -> Operation {
     let key = ObjectKey::new("long").expect("a short key");
     let begin = Operation::CreateUpload {
@@ -185,9 +184,9 @@ fn measure(c: &mut Criterion) {
     group.throughput(Throughput::Elements(PUTS));
     let index = LogIndex(log.index + 1);
     let mut case = |name: &str, batch: Batch| {
-        let applied = apply(&log.rows, index, &batch).expect("rows in a map are there");
+        let applied = apply(&log.rows, index, &batch).expect("map rows are readable");
         let refused = applied.outcomes.iter().flatten().find(|outcome| matches!(outcome, Outcome::Refused(_)));
-        assert_eq!(refused, None, "a bench of refusals says nothing");
+        assert_eq!(refused, None, "the benchmark must not measure rejections");
         group.bench_function(name, |b| b.iter(|| apply(black_box(&log.rows), index, black_box(&batch))));
         let bytes = batch.encode();
         group.bench_function(format!("{name}, decoding"), |b| b.iter(|| Batch::decode(black_box(&bytes))));

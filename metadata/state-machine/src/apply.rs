@@ -1,13 +1,12 @@
-//! The function: the rows and one entry of the log give the changed rows and the answers.
+//! Applies a log entry to the rows and returns the changed rows and the outcomes.
 //!
 //! ```text
-//! entry -> proposals, in order -> [asked before? the stored answer] -> operations, in order -> outcomes
-//!                                                                      |
-//!                                                              Transaction: rows below + what the entry changed
+//! entry -> each proposal -> duplicate? -> yes: the stored outcomes
+//!                                      -> no: each operation, in a Transaction over the rows
 //! ```
 //!
-//! An operation has all its effects or none; the operations of a proposal stand and fall alone, except where one builds
-//! on another of the same proposal that was refused. One file for each family of operations.
+//! Each operation is atomic. The operations of a proposal succeed or fail independently, unless one depends on a
+//! rejected one. Each submodule implements one family of operations.
 
 mod bucket;
 mod capacity;
@@ -50,41 +49,39 @@ use crate::source::{RowError, RowSource};
 
 pub use garbage::due_until;
 
-/// What an entry of the log amounts to.
+/// The result of applying one entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Applied {
-    /// The rows that changed, each once, in order of their keys; none for a row that went.
+    /// Each changed row once, in key order. `None` deletes the row.
     pub effects: Vec<(Bytes, Option<Bytes>)>,
-    /// For each proposal, for each of its operations, what came of it.
+    /// One list per proposal, with one outcome per operation.
     pub outcomes: Vec<Vec<Outcome>>,
 }
 
-/// Why an entry cannot be applied. The node stops: to skip an entry, or to guess, would make its rows differ from the
-/// other voters'.
+/// Why an entry cannot be applied. The node must stop, because skipping the entry would make it diverge from the other
+/// replicas.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
-    /// The entry needs a later version of this function. Start the release that knows it.
-    #[error("entry {index} needs version {found} of the state machine, this release knows up to {FUNCTION_VERSION}")]
+    /// The entry requires a newer release.
+    #[error("log entry {index} requires state machine version {found}, but this release supports up to \
+     {FUNCTION_VERSION}: upgrade this node")]
     NewerFunction {
-        /// Where in the log.
         index: LogIndex,
-        /// The version that it names.
         found: u8,
     },
-    /// Rows could not be read. Restore them from the runs or from another voter.
-    #[error("entry {index} cannot be applied")]
+    /// Rows could not be read. They must be restored from another copy of the runs or from another node.
+    #[error("cannot apply log entry {index}")]
     Rows {
-        /// Where in the log.
         index: LogIndex,
-        /// What happened.
         #[source]
         source: RowError,
     },
 }
 
-/// Applies one entry. Pure: the same rows and the same entry give the same answer, on every voter and at every time.
+/// Applies one entry. The result depends only on the arguments.
 ///
-/// `rows` must stand at the index before `index`. Nothing is changed; the caller makes the effects visible, all at once.
+/// `rows` must be the state after the preceding entry. It is not modified; the caller must publish the effects
+/// atomically.
 pub fn apply<S: RowSource + ?Sized>(rows: &S, index: LogIndex, batch: &Batch) -> Result<Applied, ApplyError> {
     if batch.function == 0 || batch.function > FUNCTION_VERSION {
         return Err(ApplyError::NewerFunction { index, found: batch.function });
@@ -105,7 +102,7 @@ pub fn apply<S: RowSource + ?Sized>(rows: &S, index: LogIndex, batch: &Batch) ->
     Ok(Applied { effects: transaction.into_effects(), outcomes })
 }
 
-/// Applies one operation: all of it, or nothing and the reason why.
+/// Applies one operation atomically, rolling it back if it is rejected.
 fn apply_operation<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &mut Context<'_>,
@@ -114,7 +111,7 @@ fn apply_operation<S: RowSource + ?Sized>(
     rows.begin();
     match guard::check(rows, operation).and_then(|operation| dispatch(rows, context, operation)) {
         Ok(outcome) => {
-            rows.keep();
+            rows.commit();
             context.succeeded(operation.unguarded());
             Ok(outcome)
         }
@@ -139,8 +136,8 @@ fn dispatch<S: RowSource + ?Sized>(
         capacity::admit(rows, operation)?;
     }
     match operation {
-        Operation::Form { .. } => unreachable!("answered above"),
-        Operation::Guarded(..) => Err(malformed("guards do not nest")),
+        Operation::Form { .. } => unreachable!("handled above"),
+        Operation::Guarded(..) => Err(malformed("guards cannot be nested")),
         Operation::RaiseFunction { to } => cluster::raise_function(rows, context, *to),
         Operation::PutAccessKey { id, sealed_secret, root } => {
             cluster::put_access_key(rows, context, id, sealed_secret, *root)
@@ -249,7 +246,7 @@ fn dispatch<S: RowSource + ?Sized>(
             object::set_acl(rows, (*bucket, key, *version), acl.as_ref())
         }
         Operation::MoveDrive(moved) => topology::move_drive(rows, *moved),
-        Operation::OrderRepair(order) => repair::order(rows, context, *order),
+        Operation::OrderRepair(command) => repair::apply_command(rows, context, *command),
         Operation::Profile(change) => profile::change(rows, context, change),
         Operation::Condemn { chunk, drive } => garbage::condemn(rows, context, *chunk, *drive),
         Operation::SuspectRollback => quarantine::suspect_rollback(rows, context),

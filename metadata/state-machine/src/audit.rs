@@ -1,19 +1,21 @@
-//! The ledger, recomputed from rows at one index and compared with what operations kept (invariant 11). In steps of so
-//! many rows, with memory for what there is of buckets, drives and open uploads, and not for what there is of objects.
+//! Verifies the ledgers and reference counts against the rows at one log index (invariant 11).
+//!
+//! The audit runs in bounded steps. Its memory grows with the number of buckets, drives and open uploads, but not with
+//! the number of objects.
 //!
 //! ```text
-//! all rows, once, in order of their keys
-//!   what is there       -> counted: by bucket, by drive, by upload, in the metadata
-//!   what the ledger says -> kept                                                       compared in the end
-//!   every reference to an extent or a manifest, every extent of a stripe -> 4,096 sums
-//!   what extents, manifests and stripes count of those                   -> taken off the same sums
-//! some sum is not zero -> all rows once more: whatever falls into that sum is counted by name
+//! pass 1, all rows in key order
+//!   usage per bucket, drive and upload   -> counted, and compared with the ledger rows at the end
+//!   each reference, each live extent     -> its target's hash is added to one of 4,096 sums
+//!   each recorded reference count        -> subtracted from the same sum
+//! pass 2, only if a sum is not zero
+//!   the items that hash to such a sum    -> counted individually
 //! ```
-//! A sum is over hashes of names, each as often as it is referred to; where counts and rows agree it is zero, and where
-//! they do not it is not (two faults that cancel out in 128 bits do not happen by chance). So references of a billion
-//! extents are compared in 64 KiB, and only what does not balance is looked at by name.
 //!
-//! It shares nothing with [`crate::check`] but the rows' types: that one holds everything in memory and says more.
+//! A sum is zero if all of its counts are correct; two errors cancel out in 128 bits with negligible probability. The
+//! references of a billion extents are thus verified in 64 KiB.
+//!
+//! [`crate::check`] is an independent implementation that checks more, but loads all rows into memory.
 
 use core::fmt;
 use core::ops::ControlFlow;
@@ -34,63 +36,56 @@ use crate::rows::topology::{DriveLedgerRow, DriveRow};
 use crate::rows::upload::{BucketUploadsRow, PartRow, UploadId, UploadLedgerRow, UploadRow};
 use crate::source::{RowError, RowSource};
 
-/// How many sums there are. More make a fault's neighbours fewer, and cost 16 bytes each.
+/// More sums narrow the second pass, and cost 16 bytes each.
 const SUMS: usize = 4096;
 
-/// How many names are counted when sums do not agree: some MiB of them. Of more it is said that there are more.
+/// Limits the second pass to a few MiB. Further items only mark the report as truncated.
 const NAMES_MAX: usize = 65_536;
 
-/// How many things that do not balance are told.
 const IMBALANCES_MAX: usize = 1000;
 
-/// What was found.
+/// The result of an audit.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Balance {
-    /// How many rows were read.
     pub rows: u64,
-    /// What there is in each bucket.
+    /// The counted usage of each bucket.
     pub buckets: BTreeMap<BucketId, (Option<BucketName>, BucketLedgerRow)>,
-    /// What stripes and garbage have on each drive.
+    /// The counted usage of each drive.
     pub drives: BTreeMap<DriveId, DriveLedgerRow>,
-    /// What stands in the metadata.
+    /// The counted inline extents.
     pub here: HereLedgerRow,
-    /// Stripes.
     pub stripes: u64,
-    /// Extents.
     pub extents: u64,
-    /// What does not balance; empty is what one wants to see.
+    /// Empty if the audit passed.
     pub imbalances: Vec<Imbalance>,
-    /// Whether there is more than is told.
+    /// Whether some mismatches may have been omitted.
     pub more: bool,
 }
 
-/// A count that is not what there is.
+/// A recorded count that differs from the actual one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Imbalance {
-    /// Whose count.
     pub of: String,
-    /// What is kept.
     pub kept: String,
-    /// What was counted.
     pub counted: String,
 }
 
 impl fmt::Display for Imbalance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: the ledger says {}, and there is {}", self.of, self.kept, self.counted)
+        write!(f, "{}: the ledger says {}, but the audit counted {}", self.of, self.kept, self.counted)
     }
 }
 
-/// Something that is counted where it stands.
+/// A count that is stored in the row of the counted entity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Item {
     /// References to an extent.
     Extent(ExtentId),
     /// References to a manifest.
     Manifest(ManifestId),
-    /// Extents that live in a stripe.
+    /// The live extents of a stripe.
     Extents(StripeId),
-    /// Their bytes.
+    /// The live bytes of a stripe.
     Bytes(StripeId),
 }
 
@@ -117,12 +112,11 @@ impl fmt::Display for Item {
             Self::Extent(extent) => write!(f, "references to extent {extent}"),
             Self::Manifest(ManifestId(manifest)) => write!(f, "references to manifest {manifest}"),
             Self::Extents(stripe) => write!(f, "extents in stripe {stripe}"),
-            Self::Bytes(stripe) => write!(f, "bytes that live in stripe {stripe}"),
+            Self::Bytes(stripe) => write!(f, "live bytes in stripe {stripe}"),
         }
     }
 }
 
-/// How often something is there, or is said to be.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Count {
     kept: u64,
@@ -131,22 +125,21 @@ struct Count {
 
 #[derive(Debug)]
 enum Pass {
-    /// Everything is summed up.
+    /// All items are added to the sums.
     Sums,
-    /// What falls into a sum that is not zero is counted by name.
+    /// The items of nonzero sums are counted individually.
     Names,
-    /// All is known.
     Over,
 }
 
-/// An audit under way. All its steps read the same rows, those of one index.
+/// An audit in progress. Every step must read the same snapshot.
 #[derive(Debug)]
 pub struct Audit {
     pass: Pass,
     next: Vec<u8>,
     rows: u64,
     sums: Vec<u128>,
-    names: BTreeMap<Item, Count>,
+    items: BTreeMap<Item, Count>,
     counted: Ledger,
     kept: Ledger,
     bucket_names: BTreeMap<BucketId, BucketName>,
@@ -157,7 +150,7 @@ pub struct Audit {
     more: bool,
 }
 
-/// All counts that are kept for something.
+/// The contents of all ledger tables.
 #[derive(Debug, Default)]
 struct Ledger {
     buckets: BTreeMap<BucketId, BucketLedgerRow>,
@@ -175,7 +168,7 @@ impl Default for Audit {
             next: Vec::new(),
             rows: 0,
             sums: vec![0; SUMS],
-            names: BTreeMap::new(),
+            items: BTreeMap::new(),
             counted: Ledger::default(),
             kept: Ledger::default(),
             bucket_names: BTreeMap::new(),
@@ -189,9 +182,9 @@ impl Default for Audit {
 }
 
 impl Audit {
-    /// Reads at most so many rows more. `true` when there is nothing left to read.
+    /// Reads up to `rows_max` more rows. Returns `true` when the audit is complete.
     pub fn step(&mut self, rows: &(impl RowSource + ?Sized), rows_max: usize) -> Result<bool, RowError> {
-        assert!(rows_max > 0, "a step reads something");
+        assert!(rows_max > 0, "a step must read at least one row");
         if matches!(self.pass, Pass::Over) {
             return Ok(true);
         }
@@ -222,14 +215,13 @@ impl Audit {
         Ok(matches!(self.pass, Pass::Over))
     }
 
-    /// How many rows were read until now.
     pub fn rows(&self) -> u64 {
         self.rows
     }
 
-    /// What was found. To be asked when a step has said that nothing is left.
+    /// Returns the result. [`Self::step`] must have returned `true`.
     pub fn finish(self) -> Balance {
-        assert!(matches!(self.pass, Pass::Over), "an audit is asked when it is over");
+        assert!(matches!(self.pass, Pass::Over), "the audit is not complete");
         let Self { rows, counted, mut bucket_names, stripes, extents, imbalances, more, .. } = self;
         let buckets = counted.buckets.into_iter().map(|(id, ledger)| (id, (bucket_names.remove(&id), ledger)));
         let (buckets, drives, here) = (buckets.collect(), counted.drives, counted.here);
@@ -243,7 +235,7 @@ impl Audit {
                 self.pass = Pass::Over;
                 self.compare();
             }
-            Pass::Over => unreachable!("nothing is read when it is over"),
+            Pass::Over => unreachable!("a completed audit reads no rows"),
         }
     }
 
@@ -264,7 +256,7 @@ impl Audit {
             self.content(&row.content);
             self.check_size(rows, &row.content, row.size, || format!("part {:?}", key))?;
             let (upload, _) = PartRow::parse_key(key)?;
-            // The parts of an upload that is being taken away are counted no more.
+            // The parts of a retiring upload are not counted.
             if self.summing()
                 && let Some(ledger) = self.counted.uploads.get_mut(&upload)
             {
@@ -298,7 +290,7 @@ impl Audit {
         }
     }
 
-    /// Rows that are looked at once.
+    /// Handles the rows that only the first pass needs.
     fn ledger_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), RowError> {
         let is = |table: Table| key.first() == Some(&(table as u8));
         if is(Table::Drive) {
@@ -339,7 +331,7 @@ impl Audit {
         } else if is(Table::BucketUploads) {
             self.kept.bucket_uploads.insert(BucketUploadsRow::parse_key(key)?, BucketUploadsRow::decode(key, value)?);
         } else if is(Table::UploadLedger) {
-            // When a part was replaced is no count.
+            // `replaced` is not a counter.
             let row = UploadLedgerRow { replaced: None, ..UploadLedgerRow::decode(key, value)? };
             self.kept.uploads.insert(UploadLedgerRow::parse_key(key)?, row);
         } else if is(Table::HereLedger) {
@@ -394,7 +386,7 @@ impl Audit {
         }
     }
 
-    /// Logical bytes are what is referred to.
+    /// Checks that the recorded size equals the size of the content.
     fn check_size(
         &mut self,
         rows: &(impl RowSource + ?Sized),
@@ -425,15 +417,15 @@ impl Audit {
             }
             Pass::Names if self.sums[sum] == 0 => {}
             Pass::Names => {
-                if self.names.len() >= NAMES_MAX && !self.names.contains_key(&item) {
+                if self.items.len() >= NAMES_MAX && !self.items.contains_key(&item) {
                     self.more = true;
                     return;
                 }
-                let count = self.names.entry(item).or_default();
+                let count = self.items.entry(item).or_default();
                 count.kept += kept;
                 count.counted += counted;
             }
-            Pass::Over => unreachable!("nothing is read when it is over"),
+            Pass::Over => unreachable!("a completed audit reads no rows"),
         }
     }
 
@@ -446,7 +438,7 @@ impl Audit {
     }
 
     fn compare(&mut self) {
-        for (item, count) in core::mem::take(&mut self.names) {
+        for (item, count) in core::mem::take(&mut self.items) {
             if count.kept != count.counted {
                 self.tell(item.to_string(), count.kept.to_string(), count.counted.to_string());
             }
@@ -468,7 +460,7 @@ impl Audit {
         found.extend(differences(counted, kept, |owner| format!("buckets of owner {owner}")));
         if self.counted.here != self.kept.here {
             let (kept, counted) = (format!("{:?}", self.kept.here), format!("{:?}", self.counted.here));
-            found.push(("what stands in the metadata".into(), kept, counted));
+            found.push(("inline extents".into(), kept, counted));
         }
         for (of, kept, counted) in found {
             self.tell(of, kept, counted);
@@ -476,7 +468,7 @@ impl Audit {
     }
 }
 
-/// Whose counts differ, what is kept and what there is.
+/// Returns the subject, recorded value and counted value of each difference.
 fn differences<K: Ord, L: PartialEq + fmt::Debug>(
     counted: &BTreeMap<K, L>,
     kept: &BTreeMap<K, L>,

@@ -1,4 +1,4 @@
-//! What one entry of the log carries, and how it becomes bytes.
+//! The contents and encoding of one log entry.
 
 use bytes::Bytes;
 use cairn_core::{SessionId, WallTime};
@@ -7,100 +7,93 @@ use minicbor::{Decode, Encode};
 use crate::operation::Operation;
 use crate::row::{read_cbor, write_cbor};
 
-/// The version of the state machine's function that this release knows. The second one added operations (uploads, copies of
-/// ranges, tags, configurations), the third one more (nodes, members of the log), the fourth more again (locks, access
-/// control lists), and none changed anything for the others. The fifth one lets locks end by a time of their own
-/// ([`Batch::sure`]), and is the first that an operation raises a cluster to. The sixth one added operations, the seventh one lifecycles, websites,
-/// kinds of checksums, and zones that change, the eighth one encryption, storage classes that are no profile's, lifecycle rules that say that
-/// nothing goes, and nodes that an operator keeps from voting.
+/// The newest state machine version that this release supports.
 pub const FUNCTION_VERSION: u8 = 8;
 
-/// The last version that nothing raised a cluster to: until then all nodes changed their release at once, and a cluster's row
-/// names the version that it was formed with. Its entries are of this one at least.
+/// The last version from before rolling upgrades. Entries have at least this version, even if the cluster row records
+/// an older one from bootstrap.
 pub const FUNCTION_NEVER_RAISED: u8 = 4;
 
-/// The first version in which locks end by [`Batch::sure`], and which [`Operation::RaiseFunction`] belongs to.
+/// The version that added [`Batch::confirmed_time`] and [`Operation::UpgradeStateMachine`].
 pub(crate) const FUNCTION_OF_SURE_TIME: u8 = 5;
 
-/// The first version that knows orders to repair, quotas, and nodes that are removed.
+/// The version that added repair commands, quotas and node removal.
 pub(crate) const FUNCTION_OF_REPAIR_ORDERS: u8 = 6;
 
-/// The first version that knows more profiles than STANDARD.
+/// The version that added profiles other than STANDARD.
 pub(crate) const FUNCTION_OF_PROFILES: u8 = 6;
 
-/// The first version that knows lifecycles and websites of buckets, and more checksums than CRCs, SHA-1 and SHA-256.
+/// The version that added lifecycle rules, websites, and checksums other than CRC, SHA-1 and SHA-256.
 pub(crate) const FUNCTION_OF_LIFECYCLES: u8 = 7;
 
-/// The first version in which a node's zone can be changed.
+/// The version that added changing a node's zone.
 pub(crate) const FUNCTION_OF_ZONES: u8 = 7;
 
-/// The first version in which an operator can keep a node from voting.
+/// The version that added excluding a node from voting.
 pub(crate) const FUNCTION_OF_KEPT_VOTES: u8 = 8;
 
-/// The first version that knows how versions, uploads and buckets are encrypted.
+/// The version that added encryption at rest.
 pub(crate) const FUNCTION_OF_ENCRYPTION: u8 = 8;
 
-/// The first version that keeps a storage class with an object, where it is no profile's.
+/// The version that added storage classes without a profile.
 pub const FUNCTION_OF_CLASSES: u8 = 8;
 
-/// The first version that knows [`Expiration::Never`](crate::rows::lifecycle::Expiration::Never).
+/// The version that added [`Expiration::Never`](crate::rows::lifecycle::Expiration::Never).
 pub(crate) const FUNCTION_OF_NEVER: u8 = 8;
 
-/// The most operations in one proposal: what DeleteObjects asks for, with room for the stripes around.
+/// Large enough for a DeleteObjects request plus the stripe operations around it.
 pub const PROPOSAL_OPERATIONS_MAX: usize = 4096;
 
-/// The most operations in one entry: each has an ordinal of 16 bits, which versions and buckets are named by.
+/// Version and bucket ids contain the operation's 16-bit ordinal within its entry.
 pub const ENTRY_OPERATIONS_MAX: usize = 65_536;
 
-/// What one entry of the log carries.
+/// The payload of one log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Batch {
-    /// The version of the function that must be applied; an unknown one stops the node.
+    /// The state machine version that must apply this entry. An unsupported version stops the node.
     #[n(0)]
     pub function: u8,
-    /// The leader's calendar when it took the batch.
+    /// The leader's wall clock when it created the batch.
     #[n(1)]
     pub time: WallTime,
-    /// What was asked for, in order.
     #[n(2)]
     pub proposals: Vec<Proposal>,
-    /// What the time is at least, where the leader is less sure of its calendar: locks end by this one. It is never later than
-    /// `time`, and none where it is the same.
+    /// A quorum-confirmed lower bound of the time, by which object locks expire. Never later than `time`; `None` if
+    /// equal to it.
     #[n(3)]
     pub sure: Option<WallTime>,
 }
 
-/// One request of one session: its operations, in order.
+/// One request of one session. Its operations are applied in order.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Proposal {
-    /// Whose request it is, so that a repeat has one effect. None for what has the same effect when it is repeated
-    /// ([`Operation::needs_no_session`]): it may be proposed before a session exists.
+    /// Identifies the request so that retries are deduplicated. `None` is allowed only for idempotent operations
+    /// ([`Operation::needs_no_session`]), which may be proposed before a session exists.
     #[n(0)]
     pub request: Option<RequestId>,
-    /// What it asks for.
     #[n(1)]
     pub operations: Vec<Operation>,
-    /// On whose behalf, where somebody outside asked. It decides nothing: it is there for whoever reads the log.
+    /// The clients on whose behalf the operations were proposed. Recorded for auditing; the state machine ignores it.
     #[n(2)]
     pub authors: Option<Vec<Author>>,
 }
 
-/// The most bytes of an author's name: an access key's id has fewer.
+/// Large enough for any access key id.
 pub const AUTHOR_BYTES_MAX: usize = 128;
 
-/// Somebody who asked for operations of a proposal.
+/// The client that requested a run of operations in a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Author {
-    /// From which operation of the proposal on, until the next author's first.
+    /// The position of its first operation. The run ends where the next author's begins.
     #[n(0)]
     pub first: u16,
-    /// The access key that signed the request; empty where nobody signed it. None for what the server did by itself.
+    /// The access key that signed the request. Empty for an anonymous request, `None` for an internal operation.
     #[n(1)]
     pub key: Option<String>,
 }
 
 impl Author {
-    /// Whether a list of authors is one that a proposal of so many operations may have.
+    /// Whether `authors` is valid for a proposal with this number of operations.
     pub fn are_sound(authors: &[Self], operations: usize) -> bool {
         let rising = authors.windows(2).all(|pair| pair[0].first < pair[1].first);
         let within = authors.iter().all(|author| usize::from(author.first) < operations);
@@ -110,7 +103,7 @@ impl Author {
 }
 
 impl Proposal {
-    /// On whose behalf an operation was asked for.
+    /// The access key on whose behalf the operation at this position was proposed.
     pub fn author(&self, operation: usize) -> Option<&str> {
         let authors = self.authors.as_deref().unwrap_or_default();
         let begun = authors.iter().take_while(|author| usize::from(author.first) <= operation);
@@ -118,50 +111,49 @@ impl Proposal {
     }
 }
 
-/// The number of a session's request.
+/// Identifies a request for deduplication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct RequestId {
-    /// Which session.
     #[n(0)]
     pub session: SessionId,
-    /// Grows by one with each request.
+    /// Increases by one with each request of the session.
     #[n(1)]
     pub number: u64,
-    /// The lowest number that is still unanswered: nothing below it is applied any more.
+    /// The lowest request number that still awaits a response. Lower numbers are no longer applied.
     #[n(2)]
     pub lowest_unanswered: u64,
 }
 
-/// Bytes that are not a batch that this release can apply.
+/// Why an entry cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidBatch {
-    /// Cut off, foreign or nonsensical. The log is damaged: the node stops.
+    /// The log is corrupt, and the node must stop.
     #[error("malformed entry: {0}")]
     Malformed(String),
-    /// Meant for a later version of the state machine's function. Start the release that knows it.
-    #[error("entry for version {found} of the state machine, this release knows up to {FUNCTION_VERSION}")]
+    /// The entry requires a newer release.
+    #[error("entry requires state machine version {found}, but this release supports up to {FUNCTION_VERSION}: \
+     upgrade this node")]
     NewerFunction {
-        /// The version that stands there.
         found: u8,
     },
 }
 
 impl Batch {
-    /// The time by which locks end.
+    /// The time against which object locks are evaluated.
     pub fn sure_time(&self) -> WallTime {
         let told = self.sure.filter(|_| self.function >= FUNCTION_OF_SURE_TIME);
         told.map_or(self.time, |sure| sure.min(self.time))
     }
 
-    /// As CBOR: see `docs/formats/operations.md`. The function's version stands first and is the format's version too.
+    /// Encodes the batch as CBOR (`docs/formats/operations.md`). The first field, the state machine version, also
+    /// versions the format.
     pub fn encode(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(256);
         write_cbor(self, &mut bytes);
         Bytes::from(bytes)
     }
 
-    /// The inverse of [`Self::encode`]. The function's version is looked at before any operation is, because a later
-    /// one may know operations that this release does not.
+    /// Decodes a batch. The version is checked first, because a newer entry may contain unknown operations.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidBatch> {
         let mut peek = minicbor::Decoder::new(bytes);
         let function = peek.array().and_then(|_| peek.u8()).map_err(|e| InvalidBatch::Malformed(e.to_string()))?;

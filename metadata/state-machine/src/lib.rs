@@ -1,25 +1,25 @@
-//! The state machine: a pure function from rows and operations to changed rows and outcomes.
+//! The metadata state machine: a pure function from rows and a log entry to changed rows and outcomes.
 //!
 //! ```text
-//! Batch (an entry of the log) + RowSource -> apply -> Applied { effects: changed rows, outcomes, one for each operation }
+//! Batch (one log entry) + RowSource -> apply -> Applied { effects: changed rows, outcomes: one per operation }
 //! ```
 //!
-//! No I/O, no clock, no randomness: every voter that applies the same entries has the same rows, and so has a simulation
-//! over a map.
+//! It performs no I/O and uses no clock or randomness. Every node that applies the same entries therefore has the same
+//! rows, and so does a simulation that keeps them in a map.
 //!
-//! Where to look:
-//! - [`rows`]: what there is, one file for each kind; [`row`]: how a row becomes bytes; [`source`]: where rows are read; [`walk`]: one by one
-//! - [`operation`]: what can happen; [`batch`]: what an entry of the log carries; [`outcome`]: what is answered
-//! - [`apply`](mod@apply): what then happens, one file for each family of operations
-//! - [`check`]: the invariants, recomputed from all rows; [`audit`]: the ledger, recomputed in steps
+//! Modules:
+//! - [`rows`]: the schema; [`row`]: key and value encoding; [`source`] and [`cursor`]: the interfaces for reading rows
+//! - [`operation`]: the possible changes; [`batch`]: the log entry format; [`outcome`]: results and rejections
+//! - [`apply`](mod@apply): the implementation of the operations
+//! - [`check`]: invariant checkers that load all rows; [`audit`]: incremental verification of the ledgers
 //!
-//! Words:
-//! - **effect**: a row that an entry changed, or that went; **outcome**: what an operation is answered
-//! - **refused**: an outcome without any effect; **damaged**: rows that make no sense, which stop the node
-//! - **due**: of garbage: nobody can reach the chunk any more ([`due_until`])
-//! - **spent**: of a write: its chunks are garbage, it cannot be committed again
+//! Terms:
+//! - An **effect** is a row that an entry wrote or deleted. An **outcome** is the result of one operation.
+//! - A **rejected** operation has no effect. A **corrupt** row, in contrast, stops the node.
+//! - Garbage is **due** once no reader can reach the chunk ([`due_until`]).
+//! - A write is **spent** once its chunks are garbage. It cannot be committed again.
 //!
-//! Deliberately not here: deciding when the function's version is raised, and which uploads are given up; whoever does proposes it.
+//! Policy belongs to the proposers: this crate does not decide when to upgrade or which uploads to abort.
 
 pub mod apply;
 pub mod audit;

@@ -1,13 +1,13 @@
-//! Operations: everything that can happen to metadata. One entry of the log carries a batch of them.
+//! The operations that change metadata.
 //!
 //! ```text
-//! entry    = batch: version of the function, time, proposals
-//! proposal = what one session asks for in one request: applied once, answered once
-//! operation = one change, with an outcome of its own; it has all its effects or none
+//! entry     = one batch: state machine version, time, proposals
+//! proposal  = one request of one session, applied exactly once
+//! operation = one atomic change with its own outcome
 //! ```
 //!
-//! Variants and fields are numbered; numbers are never used again. Operations name buckets by id, so that a bucket that
-//! was deleted and made again is not hit by a write that was meant for the first.
+//! CBOR indexes of variants and fields are never reused. Operations identify buckets by id, so a write to a deleted
+//! bucket cannot land in a new bucket of the same name.
 
 mod condition;
 mod content;
@@ -48,212 +48,192 @@ pub use new_drive::{DriveMove, Location, NewDrive};
 pub use profile_change::ProfileChange;
 pub use repair_order::RepairOrder;
 
-/// The most rows that one operation reads or writes (invariant 13).
+/// The maximum number of rows that one operation may read or write (invariant 13).
 pub const OPERATION_ROWS_MAX: usize = 4096;
 
-/// The most bytes of rows that one operation writes (invariant 13).
+/// The maximum size of the rows that one operation may read or write (invariant 13).
 pub const OPERATION_BYTES_MAX: usize = 1024 * 1024;
 
-/// One change of metadata.
+/// One atomic change of metadata.
 #[expect(
     clippy::large_enum_variant,
-    reason = "the large one is the common one; a box would cost each PUT an allocation"
+    reason = "the large variant is the common one; boxing it would cost each PUT an allocation"
 )]
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Operation {
-    /// The first operation of a history: what the cluster is.
+    /// Creates the cluster with its first node. Must be the first operation.
     #[n(0)]
     Form {
-        /// Its id, as on every drive.
         #[n(0)]
         cluster: ClusterId,
-        /// The first node.
         #[n(1)]
         node: NodeId,
-        /// Its zone; empty where nobody said.
+        /// Empty if no zone is configured.
         #[n(2)]
         zone: String,
-        /// Its drives.
         #[n(3)]
         drives: Vec<NewDrive>,
-        /// What STANDARD is.
+        /// The geometry of the STANDARD profile.
         #[n(4)]
         standard: Geometry,
-        /// The id of the key that may do everything.
+        /// The id of the root access key.
         #[n(5)]
         access_key: String,
-        /// Its secret, sealed.
         #[n(6)]
         sealed_secret: ByteVec,
-        /// The id under which the first node votes.
+        /// The Raft member id of the first node.
         #[n(7)]
         voter: u64,
     },
-    /// Adds an access key or gives it another secret. The root flag is kept as it was, or as given where it is new.
+    /// Adds an access key or replaces its secret. The `root` flag of an existing key is not changed.
     #[n(1)]
     PutAccessKey {
         #[n(0)]
         id: String,
-        /// Its secret, sealed.
         #[n(1)]
         sealed_secret: ByteVec,
-        /// Whether it may do everything.
         #[n(2)]
         root: bool,
     },
-    /// Begins a session. Registering the same id again while it lives, by the same node and kind, changes nothing. An id
-    /// is for one attempt: whoever got no answer draws another one, so that no late copy of this operation brings an
-    /// ended session back.
+    /// Registers a session. Idempotent while the session is alive.
+    ///
+    /// Each attempt must use a new id. If the response is lost, the proposer retries with another id, so that a delayed
+    /// duplicate cannot revive a session that was used and has ended.
     #[n(2)]
     RegisterSession {
-        /// Its id, drawn at random.
+        /// Chosen at random.
         #[n(0)]
         id: SessionId,
-        /// What it does.
         #[n(1)]
         kind: SessionKind,
-        /// Where it runs.
         #[n(2)]
         node: NodeId,
     },
-    /// A session is alive, and says what it has done with. Neither mark ever goes back.
+    /// Keeps a session alive and advances its watermarks. They never decrease.
     #[n(3)]
     RenewSession {
         #[n(0)]
         id: SessionId,
-        /// Below this write counter it will commit nothing more.
+        /// The session will commit no write with a lower counter.
         #[n(1)]
         commits_from: u64,
-        /// Below this index it reads nothing more.
+        /// The session will read no view with a lower index.
         #[n(2)]
         reads_from: LogIndex,
     },
-    /// Ends a session. With `last_renewal`, only if it was not renewed since; without, by the session itself. Its leases
-    /// end, its slots and spent writes are dropped, and its pending manifests are found by the retirement's planner. A
-    /// request of the session that is repeated later is answered `SessionEnded`, this one too.
+    /// Ends a session, releases its leases and deletes its slots and spent writes. The repair daemon later abandons its
+    /// pending manifests. Every later request of the session, including a retry of this one, is rejected with
+    /// `SessionEnded`.
     #[n(4)]
     EndSession {
         #[n(0)]
         id: SessionId,
-        /// The renewal that the proposer saw.
+        /// If set, the session is ended only if this is still its latest renewal. `None` if the session ends itself.
         #[n(1)]
         last_renewal: Option<LogIndex>,
     },
-    /// Takes a lease that nobody holds, or that is held already by the same session.
+    /// Acquires a lease that is free or already held by this session.
     #[n(5)]
     TakeLease {
         #[n(0)]
         lease: Lease,
-        /// Who takes it.
         #[n(1)]
         session: SessionId,
     },
-    /// Makes drives known, active.
+    /// Adds drives to a node in the `Active` state.
     #[n(6)]
     RegisterDrives {
-        /// Whose they are.
         #[n(0)]
         node: NodeId,
-        /// The drives.
         #[n(1)]
         drives: Vec<NewDrive>,
     },
-    /// Changes a drive's state. `Removed` is refused while the ledger counts a chunk on the drive (invariant 6); from
-    /// `Removed` no road leads back.
+    /// Changes a drive's state by compare-and-set. `Removed` is final, and is rejected while the drive's ledger counts
+    /// any chunk (invariant 6).
     #[n(7)]
     SetDriveState {
         #[n(0)]
         drive: DriveId,
-        /// What it must be now.
+        /// The expected current value.
         #[n(1)]
         from: DriveState,
-        /// What it is to be.
         #[n(2)]
         to: DriveState,
     },
-    /// A voter's rows up to an index stand in runs that were read back on r drives.
+    /// Records that a voter has checkpointed its rows up to `index`, in runs that were verified on the required number
+    /// of drives.
     #[n(8)]
     ReportRun {
-        /// Which voter.
         #[n(0)]
         voter: u64,
-        /// Up to where.
         #[n(1)]
         index: LogIndex,
     },
-    /// Makes a bucket.
+    /// Creates a bucket.
     #[n(9)]
     CreateBucket {
-        /// What people call it.
         #[n(0)]
         name: BucketName,
-        /// Who owns it.
         #[n(1)]
         owner: String,
-        /// Whether its versions can be locked; then they are kept from the beginning.
+        /// Enables Object Lock, and with it versioning.
         #[n(2)]
         lock: Option<BucketLock>,
-        /// Who may do what with it, where that is not the owner alone.
+        /// `None` grants access only to the owner.
         #[n(3)]
         acl: Option<Acl>,
     },
-    /// Removes an empty bucket.
+    /// Deletes an empty bucket.
     #[n(10)]
     DeleteBucket {
         #[n(0)]
         id: BucketId,
     },
-    /// Switches the keeping of versions on or off. There is no way back to `Off`.
+    /// Enables or suspends versioning. A bucket cannot return to `Off`.
     #[n(11)]
     SetVersioning {
         #[n(0)]
         id: BucketId,
-        /// What it is to be.
         #[n(1)]
         versioning: Versioning,
     },
-    /// Makes a stripe whose chunks are durable. Every drive must be active, the session alive and the counter not below
-    /// its mark; otherwise the positions to place anew are named. It must be followed, in the same proposal, by
-    /// operations that put extents into it and by a `SettleStripe`.
+    /// Creates a stripe whose chunks are already durable. All drives must be active, and the writes must belong to a
+    /// live session and not be below its write watermark. The same proposal must then add extents to the stripe and
+    /// finalize it with `FinalizeStripe`.
     #[n(12)]
     MakeStripe {
-        /// Its name.
         #[n(0)]
         id: StripeId,
-        /// Its geometry and lengths.
         #[n(1)]
         shape: StripeShape,
-        /// Where its chunks are.
         #[n(2)]
         positions: Vec<PlacedChunk>,
     },
-    /// Drops a stripe, its chunks becoming garbage, if no operation since gave it a living extent.
+    /// Closes a stripe to new extents. If it has no live extent, it is dropped and its chunks become garbage.
     #[n(13)]
     SettleStripe {
         #[n(0)]
         id: StripeId,
     },
-    /// Makes a version the newest of its key.
+    /// Adds a new version of an object.
     #[n(14)]
     PutObject {
         #[n(0)]
         bucket: BucketId,
         #[n(1)]
         key: ObjectKey,
-        /// What it is.
         #[n(2)]
         attributes: Attributes,
-        /// Its bytes.
         #[n(3)]
         content: NewContent,
-        /// What must hold of the newest version until then.
+        /// Preconditions on the key's current newest version.
         #[n(4)]
         conditions: Conditions,
-        /// The session that wrote its extents.
+        /// The session that wrote the extents.
         #[n(5)]
         session: SessionId,
     },
-    /// Deletes a version, or leaves a marker.
+    /// Deletes a version or adds a delete marker.
     #[n(15)]
     DeleteObject {
         #[n(0)]
@@ -262,136 +242,119 @@ pub enum Operation {
         key: ObjectKey,
         #[n(2)]
         version: VersionChoice,
-        /// What must hold of it until then.
+        /// Preconditions on the selected version.
         #[n(3)]
         conditions: Conditions,
-        /// What whoever asks may override. Nothing overrides a hold, or retention in compliance mode (invariant 12).
+        /// A legal hold and compliance retention cannot be bypassed (invariant 12).
         #[n(4)]
         bypass: Option<Bypass>,
     },
-    /// Adds the next page to a pending manifest; the first page makes it.
+    /// Appends a page of new extents to a pending manifest. Page 0 creates the manifest.
     #[n(16)]
     AddManifestPage {
         #[n(0)]
         manifest: ManifestId,
-        /// Which page: the number of pages until now.
+        /// Must equal the manifest's current page count.
         #[n(1)]
         page: u32,
-        /// Its extents, in order, each used whole.
+        /// In object order. Each extent is used in full.
         #[n(2)]
         extents: Vec<NewExtent>,
-        /// What was asked for when they were written.
         #[n(3)]
         profile: ProfileId,
     },
-    /// Gives up a pending manifest: by its session, or by anyone once that session has ended.
+    /// Starts retiring a pending manifest. Only its own session may do so while that session is alive.
     #[n(17)]
     AbandonManifest {
         #[n(0)]
         manifest: ManifestId,
-        /// Who asks.
         #[n(1)]
         session: SessionId,
     },
-    /// Takes apart the next page of a retiring manifest.
+    /// Releases the next page of a retiring manifest.
     #[n(18)]
     RetirePage {
         #[n(0)]
         manifest: ManifestId,
-        /// The page that the proposer saw as next.
+        /// The expected next page.
         #[n(1)]
         page: u32,
     },
-    /// Names another chunk as a stripe's position: it was written and read back. Compare-and-set.
+    /// Points a stripe position to a new chunk, which has been written and verified. Compare-and-set.
     #[n(19)]
     MovePosition {
         #[n(0)]
         stripe: StripeId,
-        /// Which position.
         #[n(1)]
         position: u8,
-        /// What must stand there now.
+        /// The expected current value.
         #[n(2)]
         from: PlacedChunk,
-        /// What is to stand there.
         #[n(3)]
         to: PlacedChunk,
     },
-    /// Moves an extent's bytes to another place: what a rewrite commits. Compare-and-set.
+    /// Moves an extent into a stripe created earlier in the same proposal. This commits a rewrite. Compare-and-set.
     #[n(20)]
     MoveExtent {
-        /// Which extent.
         #[n(0)]
         extent: ExtentId,
-        /// Where it must stand now; none means `here`.
+        /// The expected current stripe; `None` for an inline extent.
         #[n(1)]
         from: Option<StripeId>,
-        /// The stripe that holds it now, made earlier in the same proposal.
         #[n(2)]
         stripe: StripeId,
-        /// Where in its data the bytes begin.
+        /// The offset in the new stripe's data.
         #[n(3)]
         offset: u64,
     },
-    /// Makes an orphan garbage. Refused while the stripe's row names it, its session could still commit it, or it is quarantined.
+    /// Marks an orphan chunk as garbage. Rejected while its stripe references it, its session could still commit it, or
+    /// it is quarantined.
     #[n(21)]
     Condemn {
-        /// Which chunk.
         #[cbor(n(0), with = "chunk_name")]
         chunk: ChunkName,
-        /// The drive that holds it.
         #[n(1)]
         drive: DriveId,
     },
-    /// The drives have deleted these. Refused for what is not due yet.
+    /// Removes the garbage rows of chunks that were deleted from their drives. Rejected if any of them is not yet due.
     #[n(22)]
     Collected {
-        /// Which garbage rows.
         #[n(0)]
         garbage: Vec<GarbageKey>,
     },
-    /// Removes an access key. The last one that may do everything stays.
+    /// Removes an access key, unless it is the last root key.
     #[n(23)]
     RemoveAccessKey {
         #[n(0)]
         id: String,
     },
-    /// Begins a multipart upload.
+    /// Starts a multipart upload. The fields become the attributes of the completed object.
     #[n(24)]
     CreateUpload {
         #[n(0)]
         bucket: BucketId,
-        /// The key that the object will have.
         #[n(1)]
         key: ObjectKey,
-        /// Who begins it.
         #[n(2)]
         initiator: String,
-        /// The profile that was asked for.
         #[n(3)]
         profile: ProfileId,
-        /// The headers that the object will give back.
         #[n(4)]
         headers: ContentHeaders,
-        /// `x-amz-meta-*`.
         #[n(5)]
         metadata: Vec<(String, String)>,
         #[n(6)]
         tags: Option<Vec<(String, String)>>,
-        /// The checksum that was asked for.
         #[n(7)]
         checksum: Option<UploadChecksum>,
-        /// What will keep the object from going.
         #[n(8)]
         lock: Option<VersionLock>,
-        /// Who will be allowed what with the object.
         #[n(9)]
         acl: Option<Acl>,
-        /// How the bytes of its parts are encrypted.
         #[n(10)]
         encryption: Option<Encryption>,
     },
-    /// Puts a part, in place of the one with its number.
+    /// Adds a part, replacing any part with the same number.
     #[n(25)]
     PutPart {
         #[n(0)]
@@ -400,26 +363,22 @@ pub enum Operation {
         key: ObjectKey,
         #[n(2)]
         upload: UploadId,
-        /// The part's number, from 1 to 10,000.
+        /// From 1 to 10,000.
         #[n(3)]
         number: u16,
-        /// How many bytes.
         #[n(4)]
         size: u64,
-        /// What clients compare.
         #[cbor(n(5), with = "minicbor::bytes")]
         md5: [u8; 16],
-        /// The checksum that was verified.
         #[n(6)]
         checksum: Option<Checksum>,
-        /// Its bytes.
         #[n(7)]
         content: NewContent,
-        /// The session that wrote its extents.
+        /// The session that wrote the extents.
         #[n(8)]
         session: SessionId,
     },
-    /// Gives an upload up. Its parts go in steps, by [`Operation::RetireUpload`].
+    /// Aborts an upload. [`Operation::RetireUpload`] then releases its parts in steps.
     #[n(26)]
     AbortUpload {
         #[n(0)]
@@ -429,29 +388,29 @@ pub enum Operation {
         #[n(2)]
         upload: UploadId,
     },
-    /// Adds the next page of parts to a pending manifest; the first page makes it. Each part's content is counted once
-    /// more, so that the upload is as it was until it is completed.
+    /// Appends a page of parts to a pending manifest. Page 0 creates the manifest. The page takes its own reference to
+    /// each part's content, so the upload is unchanged until it is completed.
     #[n(27)]
     AddPartsPage {
         #[n(0)]
         manifest: ManifestId,
-        /// Which page: the number of pages until now.
+        /// Must equal the manifest's current page count.
         #[n(1)]
         page: u32,
         #[n(2)]
         bucket: BucketId,
         #[n(3)]
         key: ObjectKey,
-        /// The upload whose parts they are.
         #[n(4)]
         upload: UploadId,
-        /// The parts, their numbers rising, from page to page too.
+        /// Part numbers must ascend, within and across pages.
         #[n(5)]
         parts: Vec<ChosenPart>,
     },
-    /// Makes a manifest of an upload's parts the newest version of its key, with what was said when the upload began, and
-    /// ends the upload. `PartChanged` if a part was put in place of another since the manifest's first page: look at the parts
-    /// again, and fill another manifest.
+    /// Commits a manifest of parts as a new version and ends the upload.
+    ///
+    /// Rejected with `PartChanged` if any part was replaced after the manifest's first page was added. The proposer
+    /// must then list the parts again and build a new manifest.
     #[n(28)]
     CompleteUpload {
         #[n(0)]
@@ -460,52 +419,45 @@ pub enum Operation {
         key: ObjectKey,
         #[n(2)]
         upload: UploadId,
-        /// The manifest that names its parts.
         #[n(3)]
         manifest: ManifestId,
-        /// The object's tag.
         #[n(4)]
         etag: Etag,
-        /// The object's checksum.
         #[n(5)]
         checksum: Option<Checksum>,
-        /// What must hold of the newest version until then.
+        /// Preconditions on the key's current newest version.
         #[n(6)]
         conditions: Conditions,
-        /// The session that filled the manifest.
+        /// The session that built the manifest.
         #[n(7)]
         session: SessionId,
     },
-    /// Takes away the next parts of an upload that is completed or aborted; the last one ends its retirement.
+    /// Releases the next parts of a completed or aborted upload. The last step removes the retirement row.
     #[n(29)]
     RetireUpload {
-        /// Which upload.
         #[n(0)]
         upload: UploadId,
     },
-    /// Adds the next page to a pending manifest, of extents that a version has already: what a copy of a range commits. The
-    /// machine reads the source when it applies.
+    /// Appends a page to a pending manifest that references a byte range of an existing version, for a range copy.
+    /// `bucket`, `key` and `version` identify the source, which is resolved when the operation is applied.
     #[n(30)]
     AddSharedPage {
         #[n(0)]
         manifest: ManifestId,
-        /// Which page: the number of pages until now.
+        /// Must equal the manifest's current page count.
         #[n(1)]
         page: u32,
-        /// Where the bytes are now.
         #[n(2)]
         bucket: BucketId,
-        /// The key that has them.
         #[n(3)]
         key: ObjectKey,
-        /// The version that has them.
         #[n(4)]
         version: VersionId,
-        /// Which of its bytes; no more extents than one page may name.
+        /// Must not span more extents than fit in one page.
         #[n(5)]
         range: ByteRange,
     },
-    /// Changes the tags of a version.
+    /// Replaces the tags of a version.
     #[n(31)]
     SetObjectTags {
         #[n(0)]
@@ -514,71 +466,65 @@ pub enum Operation {
         key: ObjectKey,
         #[n(2)]
         version: VersionChoice,
-        /// The tags; none takes all of them away.
+        /// `None` removes all tags.
         #[n(3)]
         tags: Option<Vec<(String, String)>>,
     },
-    /// Configures something for a bucket, in place of what was configured.
+    /// Sets or replaces one kind of bucket configuration.
     #[n(32)]
     PutBucketConfig {
         #[n(0)]
         id: BucketId,
-        /// What it says.
         #[n(1)]
         config: BucketConfig,
     },
-    /// Takes a configuration away. That there was none is no error.
+    /// Removes one kind of bucket configuration. Succeeds if there is none.
     #[n(33)]
     RemoveBucketConfig {
         #[n(0)]
         id: BucketId,
-        /// Which kind.
         #[n(1)]
         kind: ConfigKind,
     },
-    /// Makes a node known, with its drives, active. One that is known stays as it is; drives that are not are added.
+    /// Registers a node and its drives. For a known node, only adds the new drives.
     #[n(34)]
     RegisterNode {
         #[n(0)]
         node: NodeId,
-        /// Its zone; empty where nobody said.
+        /// Empty if no zone is configured.
         #[n(1)]
         zone: String,
-        /// Its drives; none for a node that stores nothing.
+        /// Empty for a node that stores no chunks.
         #[n(2)]
         drives: Vec<NewDrive>,
     },
-    /// Gives a node an id in the log: the index at which this is applied, so none is given twice. Seated, it votes.
+    /// Assigns a Raft member id to a node. The id is the log index of this operation, so it is never reused.
     #[n(35)]
     AdmitMember {
-        /// Which node.
         #[n(0)]
         node: NodeId,
     },
-    /// Counts a member among the voters. A seat that the node had under another id is given up in the same step.
+    /// Counts a member as a voter, atomically replacing any previous voter id of the same node.
     #[n(36)]
     SeatVoter {
-        /// The id that it was admitted under.
         #[n(0)]
         voter: u64,
     },
-    /// Forgets a member: it is counted no more, and its id stands for nobody from now on. The last voter stays.
+    /// Removes a Raft member, unless it is the last voter.
     #[n(37)]
     DismissMember {
-        /// The id that it was admitted under.
         #[n(0)]
         member: u64,
     },
-    /// Lets versions of a bucket be locked, or changes what holds for those without a retention. There is no way back.
+    /// Enables Object Lock on a bucket, or changes its default retention. Object Lock cannot be disabled.
     #[n(40)]
     LockBucket {
         #[n(0)]
         id: BucketId,
-        /// What holds.
         #[n(1)]
         lock: BucketLock,
     },
-    /// Retains a version, in place of what retained it before.
+    /// Replaces the retention of a version.
     #[n(41)]
     SetRetention {
         #[n(0)]
@@ -587,14 +533,13 @@ pub enum Operation {
         key: ObjectKey,
         #[n(2)]
         version: VersionChoice,
-        /// Until when; none lifts it.
+        /// `None` removes the retention.
         #[n(3)]
         retention: Option<Retention>,
-        /// What whoever asks may override.
         #[n(4)]
         bypass: Option<Bypass>,
     },
-    /// Puts a version on legal hold, or lifts the hold.
+    /// Sets or clears the legal hold of a version.
     #[n(42)]
     SetLegalHold {
         #[n(0)]
@@ -603,11 +548,10 @@ pub enum Operation {
         key: ObjectKey,
         #[n(2)]
         version: VersionChoice,
-        /// Whether it is held.
         #[n(3)]
         held: bool,
     },
-    /// Says who may do what with a version.
+    /// Replaces the ACL of a version.
     #[n(43)]
     SetObjectAcl {
         #[n(0)]
@@ -616,52 +560,53 @@ pub enum Operation {
         key: ObjectKey,
         #[n(2)]
         version: VersionChoice,
-        /// Who; none means the owner of the bucket alone.
+        /// `None` grants access only to the bucket owner.
         #[n(3)]
         acl: Option<Acl>,
     },
-    /// From here on entries are of a later version of the function, at least. Its own entry is of that version already, so that
-    /// a member that does not know it stops here and not in the midst of what builds on it.
+    /// Upgrades the cluster's state machine version. The entry that carries this operation already has the new version,
+    /// so an outdated member stops here, before any entry that depends on the upgrade.
     #[n(44)]
     RaiseFunction {
-        /// The version.
         #[n(0)]
         to: u8,
     },
     /// Applies a client's operation only if the decision that authorized it is still valid (invariant 15).
     #[n(62)]
     Guarded(#[n(0)] Guard, #[n(1)] Box<Operation>),
-    /// Changes what an operator wishes of repair.
+    /// Changes the repair settings.
     #[n(45)]
     OrderRepair(#[n(0)] RepairOrder),
-    /// Changes what profiles are, or what has which.
+    /// Changes a profile, or the profile of a stripe, extent or bucket.
     #[n(50)]
     Profile(#[n(0)] ProfileChange),
-    /// Says how much a bucket may hold at most, in place of what was said before. What it holds already stays.
+    /// Replaces a bucket's quota. Existing objects are kept even if they exceed it.
     #[n(54)]
     SetQuota(#[n(0)] BucketId, #[n(1)] Quota),
-    /// Forgets a node, with its drives. Refused while it is a member of the log, and while a drive takes data or has chunks.
+    /// Removes a node and its drives. Rejected while it is a Raft member, or has a drive that is active or holds
+    /// chunks.
     #[n(55)]
     RemoveNode(#[n(0)] NodeId),
-    /// A drive is in another node from now on, with all that is on it.
+    /// Records that a drive was moved to another node with its data.
     #[n(59)]
     MoveDrive(#[n(0)] DriveMove),
-    /// A node fails together with others from now on: its zone.
+    /// Changes a node's zone (failure domain).
     #[n(60)]
     SetZone(#[n(0)] NodeId, #[n(1)] String),
-    /// Whether a node may have a vote from now on, as an operator wishes.
+    /// Sets whether a node may become a voter.
     #[n(61)]
     LetVote(#[n(0)] NodeId, #[n(1)] bool),
     /// Records a node's address and the paths of its drives, by which operators name them.
     #[n(75)]
     SetLocation(#[n(0)] Location),
-    /// A node reports whether its metadata drives are full. While any node's are, operations that add rows are refused.
+    /// A node reports whether its metadata drives are full. While any node is full, operations that add rows are
+    /// rejected.
     #[n(85)]
     ReportFull(#[n(0)] NodeId, #[n(1)] bool),
     /// The metadata may have been rolled back: quarantines the last writes of sessions older than the proposer's.
     #[n(90)]
     SuspectRollback,
-    /// An operator gives up the quarantined chunks of a session, up to and including this write.
+    /// Releases the quarantined chunks of a session for garbage collection, up to and including this write.
     #[n(91)]
     PurgeQuarantine(#[n(0)] WriteId),
     /// Sets or removes the bucket limit of an owner; with the empty id, of every owner that has none.

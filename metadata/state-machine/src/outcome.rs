@@ -1,225 +1,197 @@
-//! What an operation answers: an effect that happened, or a refusal that says why not and what to do.
+//! The results of operations, including the reasons for rejection.
 
 use cairn_core::{BucketId, LogIndex, VersionId, WallTime};
 use minicbor::{Decode, Encode};
 
 use crate::rows::upload::UploadId;
 
-/// What came of one operation.
+/// The result of one operation.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Outcome {
-    /// It has all its effects.
     #[n(0)]
     Done,
-    /// The bucket is there.
     #[n(1)]
     BucketCreated(#[n(0)] BucketId),
-    /// The version is the newest of its key.
+    /// The new version is now the newest of its key.
     #[n(2)]
     Put {
-        /// Which version it became.
         #[n(0)]
         version: VersionId,
-        /// Whether clients know it as `null`.
+        /// Whether this is the S3 null version.
         #[n(1)]
         null: bool,
-        /// Its `Last-Modified`.
         #[n(2)]
         modified: WallTime,
     },
-    /// What a delete did. Deleting what is not there is no error.
+    /// Deleting a nonexistent key or version also succeeds.
     #[n(3)]
     Deleted {
-        /// The version that went, or the marker that came; none where there was nothing.
+        /// The version that was removed, or the delete marker that was created. `None` if there was nothing to delete.
         #[n(0)]
         version: Option<VersionId>,
-        /// Whether that version is known as `null`.
+        /// Whether this is the S3 null version.
         #[n(1)]
         null: bool,
-        /// Whether that version is a delete marker.
         #[n(2)]
         marker: bool,
     },
-    /// It has no effect.
+    /// The operation had no effect.
     #[n(4)]
     Refused(#[n(0)] Refusal),
-    /// The upload may take parts.
     #[n(5)]
     UploadCreated(#[n(0)] UploadId),
-    /// The part stands.
     #[n(6)]
     PartPut {
-        /// Its `Last-Modified`.
         #[n(0)]
         modified: WallTime,
     },
-    /// What is said about a version has changed; its bytes have not.
+    /// A version's tags, ACL, retention or legal hold changed.
     #[n(7)]
     Amended {
-        /// Which version.
         #[n(0)]
         version: VersionId,
-        /// Whether clients know it as `null`.
+        /// Whether this is the S3 null version.
         #[n(1)]
         null: bool,
     },
-    /// The node takes part in the log under this id.
+    /// The node was assigned this Raft member id.
     #[n(8)]
     Admitted {
-        /// The id.
         #[n(0)]
         member: u64,
     },
 }
 
-/// Why an operation has no effect.
+/// Why an operation had no effect.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, thiserror::Error)]
 pub enum Refusal {
-    /// A cluster is formed once.
     #[n(0)]
-    #[error("the cluster is formed already")]
+    #[error("the cluster is already bootstrapped")]
     AlreadyFormed,
-    /// Nothing but `Form` comes first.
+    /// `Bootstrap` must be the first operation.
     #[n(1)]
-    #[error("the cluster is not formed yet")]
+    #[error("the cluster is not bootstrapped yet")]
     NotFormed,
-    /// The bucket is gone, or never was.
     #[n(2)]
     #[error("no such bucket")]
     NoSuchBucket,
-    /// The name is taken.
     #[n(3)]
-    #[error("the bucket exists, made by {owner}")]
+    #[error("the bucket already exists and is owned by {owner}")]
     BucketExists {
-        /// By whose access key.
         #[n(0)]
         owner: String,
     },
-    /// There are versions, markers or uploads in it.
+    /// The bucket contains versions, delete markers or multipart uploads.
     #[n(4)]
     #[error("the bucket is not empty")]
     BucketNotEmpty,
-    /// A condition names an object that is not there.
+    /// The operation or one of its conditions requires an object that does not exist.
     #[n(5)]
     #[error("no such key")]
     NoSuchKey,
-    /// The version that was named is not there.
     #[n(6)]
     #[error("no such version")]
     NoSuchVersion,
-    /// A condition does not hold.
     #[n(7)]
-    #[error("a condition does not hold")]
+    #[error("precondition failed")]
     PreconditionFailed,
-    /// The session has ended: begin another one, and write again what was not committed.
+    /// Register a new session and rewrite the uncommitted data.
     #[n(8)]
     #[error("the session has ended")]
     SessionEnded,
-    /// The session has said that it would not commit this any more.
+    /// The write is below its session's write watermark, or is spent.
     #[n(9)]
-    #[error("the write lies below what its session still commits")]
+    #[error("the write is stale: its session can no longer commit it")]
     StaleWrite,
-    /// Some chunks are where the log does not want them: place these positions anew and propose again.
+    /// Write these stripe positions to other drives and propose again.
     #[n(10)]
-    #[error("{} positions lie on drives that take no data", positions.len())]
+    #[error("{} stripe positions are on drives that are not active", positions.len())]
     PlaceAnew {
-        /// Which positions.
         #[n(0)]
         positions: Vec<u8>,
     },
-    /// What was to be changed is not as the proposer saw it: look again.
+    /// A compare-and-set failed. Read the current state and retry.
     #[n(11)]
-    #[error("what was to be changed is no longer as it was")]
+    #[error("conflict with a concurrent change")]
     Changed,
-    /// It would read or write more than one operation may (invariant 13): do it in steps.
+    /// The operation exceeds the row or byte limit (invariant 13). Split it into steps.
     #[n(12)]
     #[error("the operation is too large")]
     TooLarge,
-    /// It contradicts itself or the rows; a well-behaved caller never sees this.
+    /// The operation is invalid in itself or for the current rows. This usually indicates a bug in the caller.
     #[n(13)]
     #[error("malformed operation: {reason}")]
     Malformed {
-        /// What is wrong with it.
         #[n(0)]
         reason: String,
     },
-    /// The drive still holds chunks by the ledger's count (invariant 6).
+    /// The drive's ledger still counts chunks (invariant 6).
     #[n(14)]
     #[error("the drive still holds {chunks} chunks")]
     DriveInUse {
-        /// How many.
         #[n(0)]
         chunks: u64,
     },
-    /// There is no such drive, node, manifest or lease holder.
+    /// The named drive, node, manifest or other entity does not exist.
     #[n(15)]
     #[error("unknown {what}")]
     Unknown {
-        /// What was looked for.
         #[n(0)]
         what: String,
     },
-    /// Somebody may still read or commit it (invariant 7): wait.
+    /// A session may still read or commit the chunk (invariant 7). Retry later.
     #[n(16)]
-    #[error("not due before index {until}")]
+    #[error("garbage is not due for collection before log index {until}")]
     NotDue {
         /// The index that every session and voter must pass.
         #[n(0)]
         until: LogIndex,
     },
-    /// Another session holds the lease.
     #[n(17)]
     #[error("the lease is held by another session")]
     LeaseHeld,
-    /// The request's number lies outside the session's window.
+    /// The request number is outside the session's deduplication window.
     #[n(18)]
-    #[error("the request lies outside the session's window")]
+    #[error("the request is outside the session's deduplication window")]
     OutsideWindow,
-    /// An operation of the same proposal that this one depends on was refused.
+    /// The operation depends on a rejected operation of the same proposal.
     #[n(19)]
-    #[error("an earlier operation of the proposal was refused")]
+    #[error("an earlier operation of the proposal was rejected")]
     Depends,
-    /// The upload is completed or aborted, or never was.
+    /// The upload does not exist, or has been completed or aborted.
     #[n(20)]
     #[error("no such upload")]
     NoSuchUpload,
-    /// The part is not there, is not the one that was seen, or was put again since a manifest of parts was begun: look
-    /// again.
+    /// The part is missing, or was replaced after the proposer read it. List the parts again and retry.
     #[n(21)]
-    #[error("part {number} is not as it was")]
+    #[error("part {number} is missing or has been replaced")]
     PartChanged {
-        /// Its number.
         #[n(0)]
         number: u16,
     },
-    /// What was named is a delete marker, of which nothing can be said.
     #[n(22)]
     #[error("the version is a delete marker")]
     Marker,
-    /// Something keeps the version: it is retained, or on legal hold (invariant 12).
+    /// Retention or a legal hold protects the version (invariant 12).
     #[n(30)]
-    #[error("the version is locked")]
+    #[error("the version is protected by Object Lock")]
     Locked,
-    /// Versions of this bucket cannot be locked.
     #[n(31)]
-    #[error("the bucket has no lock")]
+    #[error("Object Lock is not enabled for the bucket")]
     NoLock,
-    /// The bucket's versions are not kept, and must be; or they must go on being kept.
+    /// Object Lock can be enabled only on a versioned bucket, and versioning cannot be suspended afterwards.
     #[n(32)]
-    #[error("versions of the bucket are not kept, or must go on being kept")]
+    #[error("Object Lock requires versioning to be enabled on the bucket")]
     VersioningRequired,
     /// The access key, bucket configuration or object that authorized the request has changed. Authorize it again.
     #[n(33)]
     #[error("the authorization is no longer valid")]
     AuthorizationChanged,
-    /// The bucket would hold more than it may.
     #[n(54)]
     #[error("the bucket's quota of {most} {unit} would be exceeded")]
     QuotaExceeded {
-        /// What it may hold.
         #[n(0)]
         most: u64,
-        /// Of what.
         #[n(1)]
         unit: QuotaUnit,
     },
@@ -227,33 +199,28 @@ pub enum Refusal {
     #[n(85)]
     #[error("the metadata drives of a node are full")]
     InsufficientCapacity,
-    /// The node takes part in the log, or its drives take data.
+    /// The node is still a Raft member or has an active drive.
     #[n(55)]
-    #[error("the node still takes part: {what}")]
+    #[error("the node is still in use: {what}")]
     NodeInUse {
-        /// In what.
         #[n(0)]
         what: String,
     },
-    /// The chunk may hold data that a rollback removed from the metadata. Only an operator can give it up.
+    /// The chunk may hold data that a rollback removed from the metadata. Only an operator can purge it.
     #[n(90)]
     #[error("the chunk is quarantined")]
     Quarantined,
-    /// The owner has as many buckets as it may have.
     #[n(91)]
     #[error("the limit of {limit} buckets for this user is reached")]
     TooManyBuckets {
-        /// How many it may have.
         #[n(0)]
         limit: u64,
     },
 }
 
-/// What a quota counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum QuotaUnit {
-    /// Sizes.
     #[n(0)]
     Bytes,
     /// Versions, delete markers, uploads in progress and their parts.

@@ -1,4 +1,4 @@
-//! The rows: one file for each kind of thing that the log amounts to.
+//! The metadata schema: one module per kind of row.
 
 pub mod access_key;
 pub mod acl;

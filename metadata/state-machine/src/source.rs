@@ -1,4 +1,4 @@
-//! Where the state machine reads rows from: real rows in production, a map in simulation.
+//! The interface through which the state machine reads rows: the LSM store in production, a map in simulation.
 
 use core::ops::ControlFlow;
 use std::collections::BTreeMap;
@@ -9,36 +9,32 @@ use bytes::Bytes;
 use crate::row::{Row, hex};
 use crate::walk::{ByScans, Walk};
 
-/// Rows could not be read. The state machine stops where it is: an entry applied on half-read rows would diverge.
+/// A failure to read rows. The state machine must stop, because applying the entry anyway would make replicas diverge.
 #[derive(Debug, thiserror::Error)]
 pub enum RowError {
-    /// The storage below failed.
-    #[error("rows cannot be read: {0}")]
+    #[error("cannot read metadata rows: {0}")]
     Storage(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// A row is there and makes no sense.
-    #[error("row {key} is damaged: {what}")]
+    /// A row cannot be decoded, or a referenced row is missing.
+    #[error("metadata row {key} is corrupt: {what}")]
     Damaged {
-        /// The row's key, in hexadecimal.
+        /// The row's key in hexadecimal.
         key: String,
-        /// What was found.
         what: String,
     },
 }
 
 impl RowError {
-    /// For a row that another one says is there.
+    /// The error for a missing row that another row references.
     pub fn missing<R: Row>(key: &[u8]) -> Self {
-        Self::Damaged { key: hex(key), what: format!("this row of {:?} is missing", R::TABLE) }
+        Self::Damaged { key: hex(key), what: format!("referenced {:?} row is missing", R::TABLE) }
     }
 }
 
-/// Rows at one index of the log.
+/// A snapshot of the rows at one log index.
 pub trait RowSource {
-    /// The value of a row.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowError>;
 
-    /// Visits rows in order of their keys, from `from` (included) up to `to` (excluded; `None` is the end of all rows),
-    /// until the visitor breaks.
+    /// Visits the rows in `from..to` in key order until the visitor breaks. `None` means no upper bound.
     fn scan(
         &self,
         from: &[u8],
@@ -46,18 +42,18 @@ pub trait RowSource {
         visit: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
     ) -> Result<(), RowError>;
 
-    /// The same range for whoever leaps in it, or goes through two side by side.
+    /// Opens a cursor over `from..to`, for callers that seek or merge two ranges.
     fn walk(&self, from: &[u8], to: Option<&[u8]>) -> Result<Box<dyn Walk + '_>, RowError> {
         Ok(Box::new(ByScans { rows: self, from: from.to_vec(), to: to.map(<[u8]>::to_vec) }))
     }
 }
 
-/// Rows in a map: for tests and for the simulation, with the same order as everywhere.
+/// An in-memory [`RowSource`] for tests and simulation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MapRows(pub BTreeMap<Bytes, Bytes>);
 
 impl MapRows {
-    /// Takes over what an entry changed.
+    /// Applies the effects of an entry.
     pub fn apply(&mut self, effects: impl IntoIterator<Item = (Bytes, Option<Bytes>)>) {
         for (key, value) in effects {
             match value {

@@ -1,7 +1,8 @@
-//! What rows and operations look like as bytes. What is written down in `golden/` is what lies in logs and runs: a test
-//! that fails here says that data of an earlier release would not be read.
+//! Encoding tests for rows and operations. The files in `golden/` record the on-disk format, so a mismatch means that
+//! data from an earlier release would be unreadable.
 //!
-//! `CAIRN_GOLDEN=write cargo test -p cairn-state-machine golden` writes the files anew, for a row or an operation that is new.
+//! After adding a row or an operation, regenerate them with `CAIRN_GOLDEN=write cargo test -p cairn-state-machine
+//! golden`.
 
 mod encryption;
 mod keys;
@@ -280,14 +281,14 @@ fn every_row(on: &mut impl Examples) {
     on.row("manifest_page", &(ManifestId(write(3)), 2), ManifestPageRow { offset: 1 << 32, ranges });
     let here = ExtentPlace::Here { bytes: vec![1, 2].into(), hash: [7; 32] };
     let extent_row = |place| ExtentRow { place, length: 2, references: 1, profile: ProfileId(0) };
-    on.row("extent_here", &extent(), extent_row(here));
+    on.row("extent_inline", &extent(), extent_row(here));
     on.row("extent_stripe", &extent(), extent_row(ExtentPlace::Stripe { stripe: StripeId(write(9)), offset: 4096 }));
     on.row("stripe", &StripeId(write(9)), StripeRow { shape: shape(), positions: placed(), profile: None });
     on.row("stripe_live", &StripeId(write(9)), StripeLiveRow { extents: 64, bytes: 1 << 20 });
-    let here_row = HereRow { bucket: BucketId(9 << 16), key: key(), version: Some(version()), part: None };
-    on.row("here", &extent(), here_row.clone());
-    on.row("here_part", &extent(), HereRow { version: None, part: Some(10_000), ..here_row });
-    on.row("here_ledger", &(), HereLedgerRow { extents: 1 << 20, bytes: 64 << 20 });
+    let inline_row = HereRow { bucket: BucketId(9 << 16), key: key(), version: Some(version()), part: None };
+    on.row("inline", &extent(), inline_row.clone());
+    on.row("inline_part", &extent(), HereRow { version: None, part: Some(10_000), ..inline_row });
+    on.row("inline_ledger", &(), HereLedgerRow { extents: 1 << 20, bytes: 64 << 20 });
     on.row("garbage", &garbage(), GarbageRow { drive: DriveId(2), bytes: 6400 });
     on.row("retirement", &ManifestId(write(3)), RetirementRow { next_page: 1 });
     on.row("object_uploaded", &(BucketId(9 << 16), key()), uploaded());
@@ -405,7 +406,7 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
     let range = ByteRange { from: 1 << 33, length: 70_000 };
     let (from, to) = (placed()[0], PlacedChunk { drive: DriveId(4), write: write(12) });
     let mut all = vec![
-        ("form", form),
+        ("bootstrap", form),
         ("put_access_key", Operation::PutAccessKey { id: "AKIA".into(), sealed_secret: vec![9].into(), root: true }),
         ("register_session", Operation::RegisterSession { id: session, kind: SessionKind::Gateway, node: NodeId(10) }),
         ("renew_session", Operation::RenewSession { id: session, commits_from: 12, reads_from: LogIndex(40) }),
@@ -417,14 +418,14 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
             "set_drive_state",
             Operation::SetDriveState { drive: DriveId(1), from: DriveState::Active, to: DriveState::Lost },
         ),
-        ("report_run", Operation::ReportRun { voter: 1, index: LogIndex(60) }),
+        ("report_checkpoint", Operation::ReportRun { voter: 1, index: LogIndex(60) }),
         ("create_bucket", create_bucket(None, None)),
         ("delete_bucket", Operation::DeleteBucket { id: bucket }),
         ("set_versioning", Operation::SetVersioning { id: bucket, versioning: Versioning::Enabled }),
-        ("make_stripe", Operation::MakeStripe { id: stripe, shape: shape(), positions: placed() }),
-        ("settle_stripe", Operation::SettleStripe { id: stripe }),
+        ("create_stripe", Operation::MakeStripe { id: stripe, shape: shape(), positions: placed() }),
+        ("finalize_stripe", Operation::SettleStripe { id: stripe }),
         ("put_in_stripe", put(NewContent::Extents(vec![in_stripe.clone()]), conditions)),
-        ("put_here", put(NewContent::Extents(vec![here]), Conditions::default())),
+        ("put_inline", put(NewContent::Extents(vec![here]), Conditions::default())),
         ("put_manifest", put(NewContent::Manifest(manifest), Conditions::default())),
         (
             "put_shared",
@@ -442,7 +443,7 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
         ("move_position", Operation::MovePosition { stripe, position: 0, from, to }),
         ("move_extent", Operation::MoveExtent { extent: extent(), from: None, stripe, offset: 64 }),
         ("condemn", Operation::Condemn { chunk: garbage().chunk, drive: DriveId(2) }),
-        ("collected", Operation::Collected { garbage: vec![garbage()] }),
+        ("garbage_collected", Operation::Collected { garbage: vec![garbage()] }),
         ("remove_access_key", Operation::RemoveAccessKey { id: "AKIA".into() }),
         (
             "create_upload",
@@ -514,9 +515,9 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
         ),
         ("remove_bucket_config", Operation::RemoveBucketConfig { id: bucket, kind: ConfigKind::Tags }),
         ("register_node", Operation::RegisterNode { node: NodeId(11), zone: "west".into(), drives: drives() }),
-        ("admit_member", Operation::AdmitMember { node: NodeId(11) }),
-        ("seat_voter", Operation::SeatVoter { voter: 61 }),
-        ("dismiss_member", Operation::DismissMember { member: 61 }),
+        ("add_member", Operation::AdmitMember { node: NodeId(11) }),
+        ("promote_to_voter", Operation::SeatVoter { voter: 61 }),
+        ("remove_member", Operation::DismissMember { member: 61 }),
         ("create_locked_bucket", create_bucket(Some(bucket_lock()), Some(acl()))),
         (
             "delete_bypassing",
@@ -545,7 +546,7 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
             "set_object_acl",
             Operation::SetObjectAcl { bucket, key: key(), version: VersionChoice::Newest, acl: Some(acl()) },
         ),
-        ("raise_function", Operation::RaiseFunction { to: 5 }),
+        ("upgrade_state_machine", Operation::RaiseFunction { to: 5 }),
     ];
     all.extend(repair::operations());
     all.extend(profiles::operations());
@@ -578,9 +579,9 @@ fn compare_with_golden(file: &str, now: &str) {
     }
     let golden = std::fs::read_to_string(&path).unwrap();
     for (golden, now) in golden.lines().zip(now.lines()) {
-        assert_eq!(golden, now, "the bytes of an earlier release would not be read");
+        assert_eq!(golden, now, "the on-disk format has changed");
     }
-    assert_eq!(golden.lines().count(), now.lines().count(), "{file} lacks what is new, or something is gone");
+    assert_eq!(golden.lines().count(), now.lines().count(), "{file} has a different number of examples");
 }
 
 #[test]
@@ -611,10 +612,10 @@ fn golden_operations() {
     writeln!(lines, "batch {}", hex(&batch.encode())).unwrap();
     for function in 1..FUNCTION_VERSION {
         let earlier = Batch { function, ..batch.clone() };
-        writeln!(lines, "batch_of_function_{function} {}", hex(&earlier.encode())).unwrap();
+        writeln!(lines, "batch_of_version_{function} {}", hex(&earlier.encode())).unwrap();
     }
     let unsure = Batch { sure: Some(WallTime(1_600_000_000_000)), ..batch };
-    writeln!(lines, "batch_of_an_unsure_leader {}", hex(&unsure.encode())).unwrap();
+    writeln!(lines, "batch_with_confirmed_time {}", hex(&unsure.encode())).unwrap();
     compare_with_golden("operations.txt", &lines);
 }
 
@@ -631,7 +632,7 @@ fn golden_outcomes() {
 }
 
 #[test]
-fn every_row_comes_back_and_nothing_else_is_taken_for_one() {
+fn rows_round_trip_and_corruption_is_rejected() {
     struct RoundTrip;
     impl Examples for RoundTrip {
         fn row<R: Row + PartialEq + Debug>(&mut self, name: &str, key: &R::Key, row: R)
@@ -644,14 +645,14 @@ fn every_row_comes_back_and_nothing_else_is_taken_for_one() {
             assert!(value.len() <= row.weight(), "{name} has {} bytes and weighs {}", value.len(), row.weight());
             let damaged = |value: &[u8]| matches!(R::decode(&key_bytes, value), Err(RowError::Damaged { .. }));
             for length in 0..value.len() {
-                assert!(damaged(&value[..length]), "{name} cut to {length}");
+                assert!(damaged(&value[..length]), "{name} truncated to {length}");
             }
             let with = |change: &dyn Fn(&mut Vec<u8>)| {
                 let mut value = value.to_vec();
                 change(&mut value);
                 value
             };
-            assert!(damaged(&with(&|value| value.push(0))), "{name} with a byte behind");
+            assert!(damaged(&with(&|value| value.push(0))), "{name} with a trailing byte");
             assert!(damaged(&with(&|value| value[0] = 0)), "{name} of version 0");
             let newer = R::decode(&key_bytes, &with(&|value| value[0] = R::VERSION + 1)).unwrap_err().to_string();
             assert!(newer.contains(&format!("version {}", R::VERSION + 1)), "{newer}");
@@ -667,7 +668,7 @@ fn every_row_comes_back_and_nothing_else_is_taken_for_one() {
 }
 
 #[test]
-fn every_operation_comes_back_and_nothing_else_is_taken_for_one() {
+fn operations_round_trip_and_corruption_is_rejected() {
     for (name, operation) in every_operation() {
         let batch = batch_of(vec![operation]);
         let bytes = batch.encode();
@@ -675,19 +676,19 @@ fn every_operation_comes_back_and_nothing_else_is_taken_for_one() {
         for length in 0..bytes.len() {
             assert!(
                 matches!(Batch::decode(&bytes[..length]), Err(InvalidBatch::Malformed(_))),
-                "{name} cut to {length}"
+                "{name} truncated to {length}"
             );
         }
         let mut longer = bytes.to_vec();
         longer.push(0);
         assert!(matches!(Batch::decode(&longer), Err(InvalidBatch::Malformed(_))), "{name}");
     }
-    // An operation that only a later release knows, behind the function's version that says so.
+    // A newer version is reported before the operations are decoded.
     let mut unknown = batch_of(vec![]).encode().to_vec();
     unknown[1] = FUNCTION_VERSION + 1;
     unknown.truncate(4);
     assert_eq!(Batch::decode(&unknown), Err(InvalidBatch::NewerFunction { found: FUNCTION_VERSION + 1 }));
-    // A length that promises more than there is allocates nothing.
+    // An oversized length prefix must not cause an allocation.
     let hostile = [0x83, 0x01, 0x00, 0x9B, 0x7F, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF];
     assert!(matches!(Batch::decode(&hostile), Err(InvalidBatch::Malformed(_))));
 }

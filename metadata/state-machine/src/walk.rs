@@ -1,4 +1,4 @@
-//! Going forward through rows, one by one and in leaps.
+//! A forward cursor over rows.
 
 use core::ops::ControlFlow;
 
@@ -6,16 +6,16 @@ use bytes::Bytes;
 
 use crate::source::{RowError, RowSource};
 
-/// A place in a range of rows.
+/// A position in a range of rows.
 pub trait Walk {
-    /// The key and the value of the next row; none at the end of the range.
+    /// Returns the next key and value, or `None` at the end of the range.
     fn next_row(&mut self) -> Result<Option<(Bytes, Bytes)>, RowError>;
 
-    /// Passes over all rows before `key`. Never goes back.
+    /// Skips all rows before `key`. Never moves backward.
     fn seek(&mut self, key: &[u8]) -> Result<(), RowError>;
 }
 
-/// A walk through rows that have none of their own: each step is a scan.
+/// The fallback for sources without a native cursor: each step runs one scan.
 pub(crate) struct ByScans<'a, S: ?Sized> {
     pub rows: &'a S,
     pub from: Vec<u8>,
@@ -29,7 +29,7 @@ impl<S: RowSource + ?Sized> Walk for ByScans<'_, S> {
             found = Some((Bytes::copy_from_slice(key), value.clone()));
             ControlFlow::Break(())
         })?;
-        // Nothing stands between a key and the same with a zero behind it.
+        // Appending a zero byte gives the smallest greater key.
         Ok(found.inspect(|(key, _)| self.from = [key, &[0][..]].concat()))
     }
 

@@ -1,4 +1,5 @@
-//! Deleting: out of the index first, then the hole. Both in a task of its own, which holds the names until it is done.
+//! Chunk deletion: remove the index entry, then punch a hole. Both steps run in a separate task that holds the name
+//! locks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use super::Core;
 use crate::name_locks::NameGuard;
 use crate::verify::record_name;
 
-/// Chunks that go with one hole, while nobody else can do anything to them.
+/// Adjacent chunks that are deleted with one hole punch, and their locks.
 struct Neighbours {
     stretch: Stretch,
     places: BTreeMap<ChunkName, Place>,
@@ -33,14 +34,14 @@ impl Core {
         let deleted = match punched {
             Ok(true) => Ok(true),
             Ok(false) => {
-                tracing::warn!(drive = %self.id, %name, %place, "a chunk to be deleted was gone already");
+                tracing::warn!(drive = %self.id, %name, %place, "the chunk to delete was already missing from the journal");
                 Ok(true)
             }
             Err(error) => match &*error {
-                // The record cannot be proven to be this chunk's, so its blocks stay until their segment goes; but the
-                // chunk is lost, and after the next start it would not be in the index either.
+                // The record cannot be confirmed as this chunk's, so its blocks remain until the segment is removed.
+                // The delete still succeeds, because the next open would not index the record either.
                 JournalError::Damaged { .. } | JournalError::WrongName { .. } => {
-                    tracing::warn!(drive = %self.id, %name, %error, "a chunk was deleted whose record is damaged");
+                    tracing::warn!(drive = %self.id, %name, %error, "deleted a chunk whose record is corrupt");
                     Ok(true)
                 }
                 _ => {
@@ -65,7 +66,7 @@ impl Core {
         }
     }
 
-    /// A chunk and those of the doomed that lie beside it. None where there are none, or somebody else is at one of them.
+    /// Locks `name` and the candidates adjacent to it. Returns `None` if there are none, or if one of them is in use.
     async fn neighbours(&self, name: ChunkName, doomed: Vec<ChunkName>) -> Result<Option<Neighbours>, ChunkError> {
         let place = self.lookup(&name)?.filter(|place| self.journal.reader().may_join_a_stretch(*place));
         let Some(place) = place else { return Ok(None) };
@@ -88,7 +89,7 @@ impl Core {
         Ok(Some(Neighbours { stretch, places, _held: held }))
     }
 
-    /// Says who went beside the one of this name.
+    /// Returns the deleted chunks other than `name`.
     async fn punch_together(self: Arc<Self>, name: ChunkName, all: Neighbours) -> Result<Vec<ChunkName>, ChunkError> {
         let Neighbours { stretch, places, _held } = all;
         places.iter().try_for_each(|(name, place)| self.forget(name, *place))?;
@@ -99,11 +100,11 @@ impl Core {
         Ok(places.into_keys().filter(|other| *other != name).collect())
     }
 
-    /// Nobody finds a chunk any more.
+    /// Removes a chunk from the index and the head cache.
     fn forget(&self, name: &ChunkName, place: Place) -> Result<(), ChunkError> {
         let before = self.index.remove(name).map_err(|error| self.index_error(&error))?;
-        assert_eq!(before, Some(place), "the name was locked since it was looked up");
-        // In this order: see the field.
+        assert_eq!(before, Some(place), "the name has been locked since the lookup");
+        // The order matters; see `DriveInner::deletes`.
         self.deletes.fetch_add(1, Ordering::SeqCst);
         self.heads.remove(name);
         let mut ledger = self.ledger();
@@ -112,15 +113,14 @@ impl Core {
         Ok(())
     }
 
-    /// It may still be there: it is found again, and deleted again. Nobody else could enter the name meanwhile.
+    /// Restores the index entry after a failed punch, so that the delete can be retried. The name is still locked.
     fn recall(&self, name: &ChunkName, place: Place) -> Result<(), ChunkError> {
         self.index.insert(name, place).map_err(|error| self.index_error(&error))?;
         self.enter(place);
         Ok(())
     }
 
-    /// A punch that failed leaves the writer sound, unless the journal says otherwise: a fault
-    /// to be counted, no reason to refuse writes.
+    /// A failed punch counts as a fault, but does not make the drive read-only unless it poisoned the journal.
     fn punch_error(&self, name: ChunkName, error: &JournalError) -> ChunkError {
         if let (JournalError::Io { .. }, None) = (error, self.journal.poisoned()) {
             self.condition.fault(Some(name), error);

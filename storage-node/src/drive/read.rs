@@ -1,7 +1,7 @@
-//! Reading: inline what the kernel remembers, the rest on threads that may wait for the device.
+//! Chunk reads. Data in the page cache is read inline, and other reads run on blocking threads.
 //!
-//! A store reads and does not judge: blocks go to the reader unverified, who checks them whoever stored them. Only
-//! [`Core::read_back`] verifies, because its answer is the judgement.
+//! Blocks are returned unverified, because the reader verifies them in any case. Only [`DriveInner::read_back`]
+//! verifies data here.
 
 use std::io;
 use std::ops::Range;
@@ -20,32 +20,31 @@ use crate::head_cache::Known;
 use crate::line::TooLong;
 use crate::verify::{self, Unsound, record_name};
 
-/// Longer reads go to a reading thread even when the kernel has the bytes: copying them would hold up the others on
-/// this thread, and next to the copy the hop costs nothing.
+/// Longer reads use a blocking thread even if they are cached. The copy would stall the async thread, and costs much
+/// more than the handoff.
 const INLINE_BYTES_MAX: u32 = 1024 * 1024;
 
-/// Shorter reads are not worth a question to the device, when the kernel may have the bytes.
+/// Shorter reads do not bypass the page cache, since the data may be cached.
 const ONCE_BYTES_MIN: usize = 256 * 1024;
 
-/// How much of what follows is asked of the disk together with a step of a stream, so that a disk with heads moves them once for
-/// several steps.
+/// The read-ahead for sequential reads, which saves seeks on rotating disks.
 const AHEAD_BYTES: u64 = 4 * 1024 * 1024;
 
-/// How often a place that the device cannot read is asked for in all, before it counts as damaged: one failure may be an accident.
+/// How often an unreadable location is tried before it counts as damaged. A single error may be transient.
 const ATTEMPTS: usize = 2;
 
-/// How far a read may go for its bytes.
+/// Where a read may get its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reach {
-    /// What the kernel remembers; never waits.
+    /// Only from the page cache, without blocking.
     Memory,
-    /// The device as well.
+    /// From the page cache or the device.
     Device,
-    /// The device, and what it gives is not remembered.
+    /// From the device, without keeping the data in the page cache.
     DeviceOnce,
 }
 
-/// A read that may not wait found that it would have to.
+/// Why a read returned no data.
 enum Missed {
     NotInMemory,
     Failed(ChunkError),
@@ -97,7 +96,7 @@ impl Core {
         verified
     }
 
-    /// A census reads whole listings; it has time for a hop, and the tasks it would hold up have not.
+    /// Runs on a blocking thread. Reconciliation scans read large pages, which would stall other tasks.
     pub(super) async fn list(
         self: &Arc<Self>,
         after: Option<ChunkName>,
@@ -111,12 +110,12 @@ impl Core {
         .await
     }
 
-    /// The blocks that hold a range.
+    /// Reads the blocks that cover a range.
     fn slice(&self, name: ChunkName, range: &Range<u32>, reach: Reach) -> Result<ChunkSlice, Missed> {
         let deletes = self.deletes.load(Ordering::SeqCst);
         let Known { place, head } = self.known(name, reach)?;
         if range.start > range.end || range.end > head.length() {
-            let what = format!("bytes {} to {} of {}", range.start, range.end, head.length());
+            let what = format!("requested bytes {} to {}, but the chunk has {}", range.start, range.end, head.length());
             return Err(Missed::Failed(self.damaged(name, what)));
         }
         let wanted = head.aligned(range.clone());
@@ -154,7 +153,7 @@ impl Core {
         Ok(ChunkSlice::new(head, range.clone(), blocks))
     }
 
-    /// Where a chunk lies, and its head: remembered or read.
+    /// Returns a chunk's location and head, from the cache or the journal.
     fn known(&self, name: ChunkName, reach: Reach) -> Result<Known, Missed> {
         if let Some(known) = self.heads.get(&name) {
             return Ok(known);
@@ -174,7 +173,7 @@ impl Core {
         Ok(known)
     }
 
-    /// A delete went by while we read: were these bytes its?
+    /// Returns `NotFound` if the chunk was deleted during a read.
     fn still_there(&self, name: ChunkName, place: Place) -> Result<(), ChunkError> {
         if self.lookup(&name)? == Some(place) {
             return Ok(());
@@ -190,7 +189,7 @@ impl Core {
     fn unsound(&self, name: ChunkName, unsound: Unsound) -> ChunkError {
         match unsound {
             Unsound::Damaged(what) => self.damaged(name, what),
-            Unsound::Newer { found } => self.unavailable(format!("{name} has a head of version {found}")),
+            Unsound::Newer { found } => self.unavailable(format!("{name} has unsupported head version {found}")),
             Unsound::Read(error) => {
                 self.condition.fault(Some(name), &error);
                 self.unavailable(error.to_string())
@@ -198,7 +197,7 @@ impl Core {
         }
     }
 
-    /// What the device holds, past everything that remembers: the index's place, the record's head, every block.
+    /// Reads the whole record with direct I/O, bypassing all caches, and verifies its head and every block.
     fn verify_on_device(&self, name: ChunkName) -> Result<Arc<ChunkHead>, ChunkError> {
         let place = self.lookup(&name)?.ok_or(ChunkError::NotFound(name, self.id))?;
         let mut attempt = 1;
@@ -208,7 +207,8 @@ impl Core {
                 Err(error) if error.is_bad_place() && attempt < ATTEMPTS => attempt += 1,
                 Err(error) => {
                     let said = self.read_error(name, place, &error);
-                    // A device that gives back nothing at all may be well again in a moment. One that does has lost this chunk.
+                    // If the whole device is unresponsive, the error may be transient. If other reads succeed, the
+                    // chunk is lost.
                     if !error.is_bad_place() || !self.reader().answers(place) {
                         return Err(said);
                     }
@@ -222,7 +222,7 @@ impl Core {
         match judged {
             Ok(()) => Ok(head),
             Err(unsound) => {
-                // A delete that went by leaves zeros, which are not damage.
+                // A concurrent delete leaves zeros, which are not damage.
                 self.still_there(name, place)?;
                 Err(self.unsound(name, unsound))
             }
@@ -232,21 +232,22 @@ impl Core {
     fn read_on_device(&self, name: ChunkName, place: Place) -> Result<Record, JournalError> {
         match self.reader().read_record_device(place, &record_name(&name)) {
             Err(JournalError::Io { source, .. }) if source.kind() == io::ErrorKind::Unsupported => {
-                // A filesystem without direct reads, as some containers have. Said once, when the drive was opened.
+                // The file system does not support direct I/O, as in some containers. This was logged when the drive
+                // was opened.
                 self.reader().read_record(place, &record_name(&name))
             }
             read => read,
         }
     }
 
-    /// What a failed read of the journal means to whoever asked for a chunk.
+    /// Converts a journal read error to a chunk error.
     fn read_error(&self, name: ChunkName, place: Place, error: &JournalError) -> ChunkError {
         match error {
             JournalError::Gone(_) | JournalError::WrongName { .. } | JournalError::Damaged { .. } => {
-                // Deleted while we read, or damaged: the index knows.
+                // The index shows whether the chunk was deleted concurrently or is damaged.
                 match self.still_there(name, place) {
                     Ok(()) => {
-                        tracing::warn!(drive = %self.id, %name, %error, "a chunk is damaged");
+                        tracing::warn!(drive = %self.id, %name, %error, "chunk is corrupt");
                         self.damaged(name, error.to_string())
                     }
                     Err(gone) => gone,
@@ -266,8 +267,7 @@ impl Core {
         }
     }
 
-    /// Runs a call that may wait for the device. Whoever waits for a thread waits here, in the queue of its own drive,
-    /// so that a slow disk holds up no reads of another.
+    /// Runs a read that may block. Each drive has its own queue, so a slow disk does not delay reads from others.
     pub(super) async fn on_a_reading_thread<T: Send + 'static>(
         self: &Arc<Self>,
         read: impl FnOnce(&Self) -> Result<T, ChunkError> + Send + 'static,
@@ -286,7 +286,8 @@ impl Core {
         if let Some(slot) = self.reads.walk_in(1) {
             return self.finished(reading(slot).await)?;
         }
-        // Whoever reads from several drives at once may have turned to something else when it is his turn here.
+        // Wait in a separate task. A caller that reads from several drives may not be polling this future when the
+        // permit is granted.
         let core = self.clone();
         let waiting = tokio::spawn(async move {
             let slot = core.reads.enter(1).await.map_err(|TooLong| ChunkError::Busy(core.id))?;
@@ -296,10 +297,10 @@ impl Core {
     }
 }
 
-/// A read that may go to the device never misses.
+/// Converts the result of a blocking read, which cannot miss.
 fn on_device<T>(read: Result<T, Missed>) -> Result<T, ChunkError> {
     read.map_err(|missed| match missed {
         Missed::Failed(error) => error,
-        Missed::NotInMemory => unreachable!("the device was allowed"),
+        Missed::NotInMemory => unreachable!("a blocking read cannot miss"),
     })
 }

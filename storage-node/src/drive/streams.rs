@@ -1,24 +1,23 @@
-//! Who reads a chunk in order. Only for them the disk is asked for what follows: whoever reads long ranges here and there would have
-//! many times as much fetched as they want.
+//! Detects sequential reads, so that read-ahead is not wasted on random access.
 //!
-//! A small table of where each chunk was read last, found by the chunk's name. Nobody locks it, and chunks that meet in one place of it
-//! forget each other: then something is fetched too late, or for nothing, and that is all.
+//! A small lock-free hash table stores where the last read of each chunk ended. A collision only causes a missed or
+//! unnecessary read-ahead.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_core::ChunkName;
 
-/// Whoever reads so much at once from a chunk's beginning on is taken to want the rest as well.
+/// A read of at least this size from the start of a chunk is assumed to be sequential.
 pub(super) const LONG_BYTES_MIN: u32 = 256 * 1024;
 
-/// Shorter reads are no steps of a stream. Those who read around a lost chunk take steps of this length, of k chunks at once.
+/// Shorter reads are not tracked. Degraded reads advance in steps of this size, on k chunks at once.
 pub(super) const STEP_BYTES_MIN: u32 = 64 * 1024;
 
-/// Far more than there are streams at a time from one drive.
+/// Far more than the number of concurrent sequential readers of one drive.
 const PLACES: usize = 1024;
 
-/// Each place has 32 bits of its chunk's name, and behind them where the last read of it ended.
+/// Each slot holds a 32-bit fingerprint of a chunk's name and the end offset of its last read.
 #[derive(Debug)]
 pub(super) struct Streams(Box<[AtomicU64]>);
 
@@ -29,13 +28,14 @@ impl Default for Streams {
 }
 
 impl Streams {
-    /// This much of a chunk is read now.
+    /// Records a read.
     pub(super) fn reads(&self, name: &ChunkName, range: &Range<u32>) {
         let (place, mark) = self.place(name);
         place.store((mark << 32) | u64::from(range.end), Ordering::Relaxed);
     }
 
-    /// The same; and whether it goes on where the last read ended, or is long and begins the chunk.
+    /// Records a read and returns whether it is sequential: it continues the last read, or is long and starts the
+    /// chunk.
     pub(super) fn goes_on(&self, name: &ChunkName, range: &Range<u32>) -> bool {
         let (place, mark) = self.place(name);
         let last = place.swap((mark << 32) | u64::from(range.end), Ordering::Relaxed);
@@ -44,7 +44,7 @@ impl Streams {
     }
 
     fn place(&self, name: &ChunkName) -> (&AtomicU64, u64) {
-        // Counters are dense, and a multiplication spreads them. It is the same in every run, as simulations want it.
+        // Fibonacci hashing spreads the dense counters, and is deterministic for simulation.
         let mixed = (name.write.counter ^ name.write.session.0.rotate_left(32)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         (&self.0[(mixed >> 32) as usize % PLACES], mixed & u64::from(u32::MAX))
     }
@@ -68,29 +68,29 @@ mod tests {
     }
 
     #[test]
-    fn whoever_reads_in_order_is_known_and_whoever_jumps_is_not() {
+    fn sequential_reads_are_distinguished_from_random_reads() {
         let streams = Streams::default();
-        assert!(streams.goes_on(&chunk(1), &step(0)), "it begins the chunk");
+        assert!(streams.goes_on(&chunk(1), &step(0)), "a long read at the start");
         assert!(streams.goes_on(&chunk(1), &step(1)));
-        // What the kernel remembered was read as well.
+        // A read served from the page cache also advances the position.
         streams.reads(&chunk(1), &step(2));
         assert!(streams.goes_on(&chunk(1), &step(3)));
-        assert!(!streams.goes_on(&chunk(1), &step(6)), "it jumps ahead");
-        assert!(!streams.goes_on(&chunk(1), &step(2)), "and back");
-        assert!(!streams.goes_on(&chunk(2), &step(3)), "another chunk was read up to there");
+        assert!(!streams.goes_on(&chunk(1), &step(6)), "a jump forward");
+        assert!(!streams.goes_on(&chunk(1), &step(2)), "a jump backward");
+        assert!(!streams.goes_on(&chunk(2), &step(3)), "the position belongs to another chunk");
     }
 
     #[test]
-    fn short_steps_are_a_stream_from_the_second_on() {
+    fn short_reads_are_sequential_from_the_second_read() {
         let streams = Streams::default();
         let step = |number: u32| number * STEP_BYTES_MIN..(number + 1) * STEP_BYTES_MIN;
-        assert!(!streams.goes_on(&chunk(1), &step(0)), "it may be all that is wanted");
+        assert!(!streams.goes_on(&chunk(1), &step(0)), "one short read is not sequential");
         assert!(streams.goes_on(&chunk(1), &step(1)));
-        assert!(!streams.goes_on(&chunk(1), &step(0)), "it reads the same again");
+        assert!(!streams.goes_on(&chunk(1), &step(0)), "a repeated read is not sequential");
     }
 
     #[test]
-    fn streams_side_by_side_do_not_disturb_each_other() {
+    fn interleaved_streams_are_detected() {
         let streams = Streams::default();
         let mut known = 0;
         for number in 0..8 {

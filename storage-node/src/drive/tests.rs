@@ -1,4 +1,4 @@
-//! A drive over real and over faulty disks.
+//! Helpers for tests of a drive on real and simulated disks.
 
 mod crashes;
 mod faults;
@@ -25,7 +25,7 @@ use crate::options::IndexKind;
 
 const DRIVE: DriveId = DriveId(0xD);
 
-/// Small segments, so that a handful of chunks fills one.
+/// Uses small segments, so that a few chunks fill one.
 fn options(shell: Shell, index: IndexKind) -> DriveOptions {
     DriveOptions {
         shell,
@@ -61,7 +61,7 @@ fn one_thread() -> Runtime {
     tokio::runtime::Builder::new_current_thread().build().unwrap()
 }
 
-/// A drive on a simulated disk, to be opened again and again.
+/// A drive on a simulated disk that can be reopened.
 struct Simulated {
     files: FaultyFiles,
     path: PathBuf,
@@ -88,13 +88,13 @@ impl Simulated {
         Ok(open(dir, &simulated(), seed)?)
     }
 
-    /// The segments, in order.
+    /// The segment files, in order.
     fn segments(&self) -> Vec<PathBuf> {
         let chunks = self.path.join("chunks");
         self.files.list(&chunks).unwrap().into_iter().map(|entry| chunks.join(entry.name)).collect()
     }
 
-    /// Where bytes stand on the disk: which file, and at what offset.
+    /// Returns the file and offset at which `bytes` are stored.
     fn find(&self, bytes: &[u8]) -> (PathBuf, u64) {
         for path in self.segments() {
             let file = self.files.open(&path).unwrap();
@@ -104,7 +104,7 @@ impl Simulated {
                 return (path, at as u64);
             }
         }
-        panic!("these bytes are on no segment");
+        panic!("the bytes were not found in any segment");
     }
 }
 
@@ -112,7 +112,7 @@ async fn listed(store: &dyn ChunkStore) -> Vec<ChunkStat> {
     store.list(None, usize::MAX).await.unwrap()
 }
 
-/// The index, the books and the journal agree.
+/// Asserts that the index, the totals and the journal agree.
 async fn assert_balanced(drive: &Drive) {
     let (stats, health) = (listed(drive).await, drive.health());
     assert_eq!(health.chunks, stats.len() as u64);

@@ -1,4 +1,4 @@
-//! Putting, and whether a drive takes writes at all.
+//! Chunk writes, and the check of whether a drive is writable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use crate::line::TooLong;
 use crate::name_locks::NameGuard;
 use crate::verify::record_name;
 
-/// No disk that is well takes so long over one group, which is 64 MiB at most.
+/// A healthy disk writes one group, at most 64 MiB, in far less time.
 const HANGS_AFTER: Duration = Duration::from_secs(30);
 
 impl Core {
     pub(super) async fn put(self: &Arc<Self>, chunk: ChunkRecord) -> Result<(), ChunkError> {
         let body_bytes: usize = chunk.body.iter().map(bytes::Bytes::len).sum();
-        assert_eq!(body_bytes, chunk.head.length() as usize, "a chunk is as long as its head says");
+        assert_eq!(body_bytes, chunk.head.length() as usize, "the chunk length matches its head");
         self.writable()?;
         let name = *chunk.head.name();
         let held = self.names.lock(name).await;
@@ -28,9 +28,8 @@ impl Core {
         }
         let head_bytes = chunk.head.encode();
         let append = Append::new(record_name(&name), head_bytes.clone(), chunk.body);
-        // The head is remembered in a buffer of its own: the caller's may be a part of a large one, which would stay
-        // in memory with it.
-        let head = ChunkHead::decode(&head_bytes).expect("what was just encoded can be decoded");
+        // Cache a copy of the head. The caller's may be a slice of a large buffer, which it would keep alive.
+        let head = ChunkHead::decode(&head_bytes).expect("an encoded head can be decoded");
         let room = self.room_for(&append).await?;
         let core = self.clone();
         self.finished(tokio::spawn(core.append(append, Arc::new(head), held, room)).await)?
@@ -46,29 +45,30 @@ impl Core {
         let place = self.journal.append(append).await.map_err(|error| self.write_error(&error))?;
         drop(room);
         let name = *head.name();
-        // The record is durable whatever comes now, so a failing index makes this "maybe happened".
+        // The record is already durable, so an index error means an unknown outcome for the caller.
         let before = self.index.insert(&name, place).map_err(|error| self.index_error(&error))?;
-        assert_eq!(before, None, "the name was locked since it was looked up");
+        assert_eq!(before, None, "the name has been locked since the lookup");
         self.enter(place);
         self.heads.insert(name, Known { place, head });
         drop(held);
         Ok(())
     }
 
-    /// All of a chunk's room at once, as invariant 14 asks. A chunk longer than the queue takes all of it.
+    /// Reserves all of a chunk's queue space in one step (invariant 14). A chunk larger than the queue takes the whole
+    /// queue.
     async fn room_for(&self, append: &Append) -> Result<OwnedSemaphorePermit, ChunkError> {
         let wanted = blocks(append.stored_bytes()).min(self.room_blocks);
         self.room.enter(wanted).await.map_err(|TooLong| ChunkError::Busy(self.id))
     }
 
-    /// A chunk of that name is here. A retry is answered as the first attempt was; a name is never used twice, so
-    /// anything else is a mistake elsewhere that must not pass for success.
+    /// Handles a put of an existing name. An identical chunk is a retry and succeeds. Names are never reused, so a
+    /// different chunk indicates a bug and must fail.
     async fn is_the_same(self: &Arc<Self>, name: ChunkName, head: &ChunkHead) -> Result<(), ChunkError> {
         let here = self.head(name).await?;
         if *here == *head {
             return Ok(());
         }
-        Err(self.damaged(name, "another chunk of that name is here already".to_owned()))
+        Err(self.damaged(name, "a different chunk with this name already exists".to_owned()))
     }
 
     pub(super) fn enter(&self, place: Place) {
@@ -77,7 +77,8 @@ impl Core {
         ledger.live_bytes += place.stored_bytes();
     }
 
-    /// Whether it takes writes, and if not, why. One that has failed never does again; one that hangs does as soon as it goes on.
+    /// Returns the reason if the drive is not writable. A failure is permanent, but a hung write counts only until it
+    /// completes.
     pub(super) fn takes_writes(&self) -> Result<(), Arc<str>> {
         self.condition.writable()?;
         match self.journal.busy_since().map(|since| self.clock.elapsed().since(since)) {
@@ -90,10 +91,10 @@ impl Core {
         self.takes_writes().map_err(|why| ChunkError::ReadOnly(self.id, why))
     }
 
-    /// What a failure of the journal's writer means to whoever asked.
+    /// Converts a journal write error to a chunk error.
     pub(super) fn write_error(&self, error: &JournalError) -> ChunkError {
         if let (JournalError::Closed, Some(why)) = (error, self.journal.poisoned()) {
-            // Nobody closed it: its writer failed.
+            // The journal closed because its writer failed.
             return self.write_error(&JournalError::Poisoned(why));
         }
         match error {

@@ -1,5 +1,4 @@
-//! Directories of every kind are told apart, nothing foreign is touched, and a crash while formatting leaves either no
-//! drive or a whole one.
+//! Tests of classifying, formatting and locking drive directories, including crashes.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -21,7 +20,7 @@ fn identity(cluster: u128, drive: u64) -> Identity {
     }
 }
 
-/// Runs a test over a real filesystem and over the simulated one.
+/// Runs a test on both the real and the simulated file system.
 fn over_both(test: impl Fn(Arc<dyn Files>, &Path)) {
     let dir = TempDir::new().unwrap();
     test(RealFiles::shared(), dir.path());
@@ -44,7 +43,7 @@ fn names(files: &dyn Files, path: &Path) -> Vec<String> {
 }
 
 #[test]
-fn a_drive_is_formatted_found_again_and_marked() {
+fn formatted_drive_can_be_marked_formed_and_reopened() {
     over_both(|files, base| {
         let path = base.join("some/drive");
         assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), Inspect::Missing);
@@ -72,7 +71,7 @@ fn only_missing_and_empty_directories_are_formatted() {
         files.create_dir_all(&path.join("lost+found")).unwrap();
         assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), Inspect::Empty);
         assert!(matches!(DriveDir::open(files.clone(), &path), Err(DirError::NotADrive(_))));
-        assert_eq!(names(&*files, &path), ["lost+found"], "not so much as a lock file is left behind");
+        assert_eq!(names(&*files, &path), ["lost+found"], "no lock file is created");
         drop(DriveDir::format(files.clone(), &path, identity(1, 1)).unwrap());
         let again = DriveDir::format(files.clone(), &path, identity(1, 2));
         assert!(matches!(again, Err(DirError::AlreadyADrive { drive: DriveId(1), .. })), "{again:?}");
@@ -95,7 +94,7 @@ fn only_missing_and_empty_directories_are_formatted() {
 }
 
 #[test]
-fn a_drive_that_lost_its_identity_is_no_empty_directory() {
+fn data_without_identity_is_not_formatted() {
     over_both(|files, base| {
         let path = base.join("drive");
         drop(DriveDir::format(files.clone(), &path, identity(1, 1)).unwrap());
@@ -108,7 +107,7 @@ fn a_drive_that_lost_its_identity_is_no_empty_directory() {
 }
 
 #[test]
-fn damaged_and_newer_identities_are_refused() {
+fn corrupt_and_newer_identities_are_rejected() {
     over_both(|files, base| {
         let path = base.join("drive");
         drop(DriveDir::format(files.clone(), &path, identity(1, 1)).unwrap());
@@ -124,12 +123,12 @@ fn damaged_and_newer_identities_are_refused() {
         put_file(&*files, &json, b"{\"format\": 3, \"shape\": \"unknown\"}");
         assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), Inspect::Newer(3));
         let error = DriveDir::open(files.clone(), &path).unwrap_err();
-        assert!(error.to_string().contains("format 3, this release knows up to 2"), "{error}");
+        assert!(error.to_string().contains("format 3, but this release supports up to 2"), "{error}");
     });
 }
 
 #[test]
-fn a_second_process_is_kept_out() {
+fn lock_excludes_second_open() {
     over_both(|files, base| {
         let path = base.join("drive");
         let first = DriveDir::format(files.clone(), &path, identity(1, 1)).unwrap();
@@ -142,7 +141,7 @@ fn a_second_process_is_kept_out() {
 }
 
 #[test]
-fn other_drives_and_other_clusters_are_refused() {
+fn wrong_drive_or_cluster_is_rejected() {
     over_both(|files, base| {
         let dir = DriveDir::format(files.clone(), &base.join("drive"), identity(1, 1)).unwrap();
         dir.require(ClusterId(1), None).unwrap();
@@ -158,7 +157,7 @@ fn other_drives_and_other_clusters_are_refused() {
 }
 
 #[test]
-fn unknown_files_beside_a_drive_are_reported_and_left() {
+fn unknown_files_are_reported_and_preserved() {
     over_both(|files, base| {
         let path = base.join("drive");
         drop(DriveDir::format(files.clone(), &path, identity(1, 1)).unwrap());
@@ -180,7 +179,7 @@ fn identity_is_readable_by_its_owner_only() {
     assert_eq!(mode & 0o077, 0, "mode {mode:o}");
 }
 
-/// Cuts the power after each operation in turn, until there are no more; says how many there were.
+/// Repeats `act` with a power failure after each operation in turn. Returns the number of operations.
 fn with_power_cuts(prepare: impl Fn(&FaultyFiles), act: impl Fn(&FaultyFiles), check: impl Fn(&FaultyFiles)) -> u64 {
     for seed in 0..5 {
         for operations in 0.. {
@@ -197,11 +196,11 @@ fn with_power_cuts(prepare: impl Fn(&FaultyFiles), act: impl Fn(&FaultyFiles), c
             }
         }
     }
-    unreachable!("an act has an end")
+    unreachable!("the action has a finite number of operations")
 }
 
 #[test]
-fn a_power_cut_while_formatting_leaves_no_drive_or_a_whole_one() {
+fn format_is_atomic_across_power_failure() {
     let path = Path::new("/drive");
     let steps = with_power_cuts(
         |_| {},
@@ -221,7 +220,7 @@ fn a_power_cut_while_formatting_leaves_no_drive_or_a_whole_one() {
 }
 
 #[test]
-fn a_power_cut_while_marking_leaves_the_old_mark_or_the_new_one() {
+fn mark_formed_is_atomic_across_power_failure() {
     let path = Path::new("/drive");
     let steps = with_power_cuts(
         |files| drop(DriveDir::format(files.shared(), path, identity(1, 1)).unwrap()),
@@ -239,7 +238,7 @@ fn a_power_cut_while_marking_leaves_the_old_mark_or_the_new_one() {
 }
 
 #[test]
-fn every_directory_that_is_made_is_made_durable_in_the_one_above() {
+fn created_directories_are_synced_in_their_parents() {
     for above in ["/base", "/base/some", "/base/some/more"] {
         let files = FaultyFiles::new(1, FaultPlan::default());
         files.create_dir_all(Path::new("/base")).unwrap();

@@ -1,14 +1,14 @@
-//! Which sled database is the index, and getting rid of one that failed.
+//! Selects the current sled database and quarantines a failed one.
 //!
 //! ```text
-//! index/current      the number of the generation in use, in decimal
+//! index/current      the number of the current generation, in decimal
 //! index/gen-N/       its database
-//! index/broken-N/    one that failed, kept for whoever wants to know why; the next failure replaces it
+//! index/broken-N/    the most recently failed database, kept for diagnosis
 //! ```
 //!
-//! A generation is renamed away before the pointer names its successor, so whatever a crash interrupts, the worst that
-//! is found is a pointer to nothing, which means an empty index. sled writes to the real filesystem by itself, so this
-//! file does too; nothing in here is precious.
+//! A failed generation is renamed before `current` points to its successor. A crash can therefore leave at worst a
+//! dangling pointer, which yields an empty index. Like sled itself, this module uses the real file system directly;
+//! everything in it can be rebuilt.
 
 use std::fs;
 use std::io;
@@ -20,28 +20,24 @@ const CURRENT: &str = "current";
 const GENERATION: &str = "gen-";
 const BROKEN: &str = "broken-";
 
-/// The directory of the index cannot be used, not even empty. Use an index in memory, or report the disk.
+/// Not even an empty index can be created in the directory. The caller falls back to an in-memory index.
 #[derive(Debug, thiserror::Error)]
-#[error("{path}: the chunk index can be neither opened nor made", path = path.display())]
+#[error("{path}: cannot open or create the chunk index", path = path.display())]
 pub(crate) struct GenerationError {
-    /// The index's directory.
     pub path: PathBuf,
-    /// What the last attempt said.
     pub source: Box<dyn std::error::Error + Send + Sync>,
 }
 
-/// An open database and its number.
+/// An open database and its generation number.
 #[derive(Debug)]
 pub(crate) struct Generation {
-    /// The database.
     pub index: SledIndex,
-    /// Its number.
     pub number: u64,
-    /// Why an earlier one was put away, where that happened just now.
+    /// Why the previous generation was quarantined, if that happened in this call.
     pub quarantined: Option<String>,
 }
 
-/// Opens the current generation; one that cannot be opened is put away and an empty one takes its place.
+/// Opens the current generation. If that fails, quarantines it and opens an empty one.
 pub(crate) fn open_generation(directory: &Path, cache_bytes: u64) -> Result<Generation, GenerationError> {
     let failed = |source: Box<dyn std::error::Error + Send + Sync>| GenerationError { path: directory.into(), source };
     let number = current(directory);
@@ -54,7 +50,7 @@ pub(crate) fn open_generation(directory: &Path, cache_bytes: u64) -> Result<Gene
     }
 }
 
-/// Puts a generation away (its database must be closed) and opens an empty one.
+/// Quarantines a generation, whose database must be closed, and opens an empty one.
 pub(crate) fn next_generation(
     directory: &Path,
     failed_number: u64,
@@ -64,7 +60,7 @@ pub(crate) fn next_generation(
     let number = failed_number + 1;
     let open = || -> Result<SledIndex, Box<dyn std::error::Error + Send + Sync>> {
         quarantine(directory, failed_number)?;
-        // A database of the new number can only be what an earlier failure left: it was never pointed to.
+        // A database with the new number can only be left over from an earlier failure, and was never current.
         remove_all(&database(directory, number))?;
         let index = SledIndex::open(&database(directory, number), cache_bytes)?;
         point_to(directory, number)?;
@@ -78,8 +74,8 @@ fn database(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("{GENERATION}{number}"))
 }
 
-/// The number that the pointer names. A pointer that cannot be read names a generation that never was: what it named
-/// may be anything, and an empty index is always right.
+/// Reads the current generation number. If the pointer is unreadable, returns an unused number, because an empty index
+/// is always safe.
 fn current(directory: &Path) -> u64 {
     let text = fs::read_to_string(directory.join(CURRENT)).ok();
     let pointed = text.and_then(|text| text.trim_end().parse::<u32>().ok()).map(u64::from);
@@ -97,7 +93,7 @@ fn point_to(directory: &Path, number: u64) -> io::Result<()> {
     fs::rename(beside, directory.join(CURRENT))
 }
 
-/// Keeps the newest failure and no other, so that an index that fails at every start cannot fill the drive.
+/// Keeps only the latest failed database, so that repeated failures cannot fill the drive.
 fn quarantine(directory: &Path, number: u64) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -114,7 +110,7 @@ fn quarantine(directory: &Path, number: u64) -> io::Result<()> {
     }
 }
 
-/// Removes a file or a directory, whichever stands there.
+/// Removes a file or a directory tree, if it exists.
 fn remove_all(path: &Path) -> io::Result<()> {
     let removed = match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() => fs::remove_dir_all(path),

@@ -1,5 +1,5 @@
-//! The index in memory: nothing to recover, nothing to distrust, some 90 bytes for each chunk. The twin for simulation,
-//! and the default (`docs/adr/0006-drive.md` has the figures).
+//! The in-memory chunk index, which uses about 90 bytes per chunk. It is the default and is also used in simulation.
+//! See ADR 0006 for measurements.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,17 +11,16 @@ use cairn_journal::Place;
 
 use super::{ChunkIndex, IndexError};
 
-/// Names and places in their binary forms: byte order is name order, and nothing is padded.
+/// Stores the encoded forms, which have no padding and sort in name order.
 type Entries = BTreeMap<[u8; ChunkName::BYTES], [u8; Place::BYTES]>;
 
-/// A map in memory.
 #[derive(Default)]
 pub struct MemoryIndex {
     entries: RwLock<Entries>,
 }
 
 impl fmt::Debug for MemoryIndex {
-    /// Millions of entries are no help to anyone.
+    /// Prints only the number of entries.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "MemoryIndex({} chunks)", self.read().len())
     }

@@ -1,9 +1,9 @@
-//! The index in sled: memory stays bounded however many chunks there are.
+//! A chunk index in sled, whose memory usage does not grow with the number of chunks.
 //!
-//! sled is kept on a short leash. One tree and single inserts: its batches and transactions take a lock that the whole
-//! process shares, and several drives live in one process. No `flush`: on Linux it is no fsync, and nothing here needs
-//! to survive. Its recovery may panic, so it is opened behind a wall ([`super::open_generation`]), and what it recovered
-//! is believed only after it was compared with the journal.
+//! It uses one tree and single inserts, because sled's batches and transactions take a process-wide lock that all
+//! drives would share. It never calls `flush`, which is not an fsync on Linux and is not needed for derived data.
+//! sled's recovery may panic, so panics are caught ([`super::open_generation`]), and its contents are trusted only
+//! after reconciliation with the journal.
 
 use std::fmt;
 use std::ops::Bound;
@@ -15,20 +15,19 @@ use cairn_journal::Place;
 
 use super::{ChunkIndex, IndexError};
 
-/// An index in one sled database.
 pub struct SledIndex {
     db: ::sled::Db,
 }
 
 impl fmt::Debug for SledIndex {
-    /// The database's own form would print every page.
+    /// sled's own `Debug` would print every page.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("SledIndex(..)")
     }
 }
 
 impl SledIndex {
-    /// Opens or makes a database in a directory. A panic of its recovery comes back as an error.
+    /// Opens or creates a database. A panic during recovery is returned as an error.
     pub fn open(directory: &Path, cache_bytes: u64) -> Result<Self, IndexError> {
         let config = ::sled::Config::new().path(directory).cache_capacity(cache_bytes).flush_every_ms(None);
         let db = walled(|| config.open())?;
@@ -36,10 +35,9 @@ impl SledIndex {
     }
 }
 
-/// Runs a call of sled so that neither its errors nor its panics go further than the index.
+/// Converts sled's errors and panics to [`IndexError`].
 ///
-/// Nothing of ours is inside the call, so nothing of ours can be left half-changed; the database itself is thrown away
-/// after any error.
+/// This is unwind-safe because the closure modifies only the database, which is discarded after any error.
 fn walled<T>(call: impl FnOnce() -> ::sled::Result<T>) -> Result<T, IndexError> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => Ok(value),
@@ -53,7 +51,7 @@ fn walled<T>(call: impl FnOnce() -> ::sled::Result<T>) -> Result<T, IndexError> 
 }
 
 fn place(bytes: &[u8]) -> Result<Place, IndexError> {
-    Place::from_slice(bytes).ok_or_else(|| IndexError { what: format!("a place of {} bytes", bytes.len()) })
+    Place::from_slice(bytes).ok_or_else(|| IndexError { what: format!("invalid location of {} bytes", bytes.len()) })
 }
 
 impl ChunkIndex for SledIndex {
@@ -79,7 +77,7 @@ impl ChunkIndex for SledIndex {
             .iter()
             .map(|(key, value)| {
                 let name = ChunkName::from_slice(key)
-                    .ok_or_else(|| IndexError { what: format!("a name of {} bytes", key.len()) })?;
+                    .ok_or_else(|| IndexError { what: format!("invalid chunk name of {} bytes", key.len()) })?;
                 Ok((name, place(value)?))
             })
             .collect()
@@ -101,9 +99,9 @@ impl ChunkIndex for SledIndex {
 mod tests {
     use super::*;
 
-    /// Its recovery asserts what it reads: a damaged database may stop the thread that opens it, and must not.
+    /// sled's recovery asserts on the data that it reads, so a corrupt database can make it panic.
     #[test]
-    fn a_panic_inside_sled_is_an_error_and_goes_no_further() {
+    fn sled_panic_becomes_error() {
         let error = walled(|| -> ::sled::Result<()> { panic!("page 7 of {}", 3) }).unwrap_err();
         assert!(error.to_string().contains("sled panicked: page 7 of 3"), "{error}");
         let error = walled(|| -> ::sled::Result<()> { std::panic::panic_any(7) }).unwrap_err();

@@ -1,4 +1,4 @@
-//! Both indexes do the same, and a broken database is put away.
+//! Tests of both index implementations and of database quarantine.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -62,19 +62,19 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn an_index_in_memory_does_as_a_map_does(steps in prop::collection::vec(step(), 1..200)) {
+    fn memory_index_matches_model(steps in prop::collection::vec(step(), 1..200)) {
         does_as_a_map_does(&MemoryIndex::default(), &steps);
     }
 
     #[test]
-    fn an_index_in_sled_does_as_a_map_does(steps in prop::collection::vec(step(), 1..200)) {
+    fn sled_index_matches_model(steps in prop::collection::vec(step(), 1..200)) {
         let dir = TempDir::new().unwrap();
         does_as_a_map_does(&SledIndex::open(dir.path(), CACHE_BYTES).unwrap(), &steps);
     }
 }
 
 #[test]
-fn a_generation_is_found_again() {
+fn generation_can_be_reopened() {
     let dir = TempDir::new().unwrap();
     let first = open_generation(dir.path(), CACHE_BYTES).unwrap();
     assert_eq!((first.number, first.quarantined), (1, None));
@@ -85,9 +85,9 @@ fn a_generation_is_found_again() {
     assert_eq!(again.index.get(&name(1)).unwrap(), Some(place(1)));
 }
 
-/// Whatever stands where the database should be, an empty index comes of it.
+/// Any damage to the database results in an empty index.
 #[test]
-fn a_generation_that_cannot_be_opened_is_put_away() {
+fn corrupt_generation_is_quarantined() {
     let dir = TempDir::new().unwrap();
     drop(open_generation(dir.path(), CACHE_BYTES).unwrap());
     for round in 1..4 {
@@ -101,7 +101,7 @@ fn a_generation_that_cannot_be_opened_is_put_away() {
             _ => fs::write(database.join("db"), vec![0xA5; 700_000]).unwrap(),
         }
         let next = open_generation(dir.path(), CACHE_BYTES).unwrap();
-        // sled may also pass over what it cannot read in silence; that index is empty, and reconciliation fills it.
+        // sled may also skip unreadable data silently. The index is then empty, and reconciliation refills it.
         if next.quarantined.is_some() {
             assert_eq!(next.number, round + 1);
             assert!(dir.path().join(format!("broken-{round}")).exists());
@@ -109,7 +109,7 @@ fn a_generation_that_cannot_be_opened_is_put_away() {
         assert_eq!(next.index.count().unwrap(), 0);
         if next.quarantined.is_none() {
             drop(next.index);
-            // What passed once may fail the next time, and is put away then.
+            // A database that opened once may fail at the next open.
             let Generation { index, quarantined, .. } = open_generation(dir.path(), CACHE_BYTES).unwrap();
             drop(index);
             if quarantined.is_none() {
@@ -123,7 +123,7 @@ fn a_generation_that_cannot_be_opened_is_put_away() {
 }
 
 #[test]
-fn a_pointer_that_cannot_be_read_means_an_empty_index() {
+fn unreadable_pointer_yields_empty_index() {
     let dir = TempDir::new().unwrap();
     let first = open_generation(dir.path(), CACHE_BYTES).unwrap();
     first.index.insert(&name(1), place(1)).unwrap();

@@ -1,7 +1,6 @@
-//! How far a scrub came: one small file, replaced whole. `docs/formats/drive.md` has the table.
+//! The saved scrub position, a small file that is replaced atomically. See `docs/formats/drive.md`.
 //!
-//! It is worth some reading, nothing more: a position that is missing, damaged or of another version means that the pass
-//! begins anew.
+//! If the file is missing, corrupt or of another version, the pass simply starts again.
 
 use std::io;
 
@@ -16,22 +15,21 @@ const CONTEXT: &str = "cairn 2026 drive scrub position v1";
 const CHECKSUM_AT: usize = 88;
 const BYTES: usize = CHECKSUM_AT + 16;
 
-/// The same as what people are told.
+/// The saved state is the same as the reported progress.
 pub(crate) type Position = ScrubProgress;
 
 impl Position {
-    /// The position that a drive's directory holds; the very beginning where there is none that can be read.
+    /// Returns the default position if there is no valid file.
     pub(crate) fn load(dir: &DriveDir) -> io::Result<Self> {
         match dir.read_scrub_position(BYTES as u64)? {
             Some(bytes) => Ok(Self::decode(&bytes).unwrap_or_else(|| {
-                tracing::warn!(drive = %dir.identity().drive, "the scrub's position cannot be read; it begins anew");
+                tracing::warn!(drive = %dir.identity().drive, "the saved scrub position is invalid; starting a new pass");
                 Self::default()
             })),
             None => Ok(Self::default()),
         }
     }
 
-    /// Makes it durable.
     pub(crate) fn store(&self, dir: &DriveDir) -> io::Result<()> {
         dir.write_scrub_position(self.encode())
     }
@@ -45,7 +43,7 @@ impl Position {
         for number in [self.pass, self.began.map_or(0, WallTime::as_millis), self.chunks, self.bytes, self.damaged] {
             bytes.extend_from_slice(&number.to_be_bytes());
         }
-        assert_eq!(bytes.len(), CHECKSUM_AT, "the table in docs/formats/drive.md");
+        assert_eq!(bytes.len(), CHECKSUM_AT, "the layout matches docs/formats/drive.md");
         bytes.extend_from_slice(&checksum(&bytes));
         bytes
     }

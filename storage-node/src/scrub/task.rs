@@ -1,4 +1,4 @@
-//! The loop: wait until a pass is due, read the drive back chunk by chunk at its pace, tell what is not sound.
+//! The scrubber's loop: waits until a pass is due, verifies each chunk at a limited rate and reports damage.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -11,16 +11,16 @@ use tokio::task::JoinHandle;
 use super::{DamageSink, Pace, Position, ScrubConfig, ScrubProgress};
 use crate::drive::Drive;
 
-/// Names asked for at a time.
+/// The number of chunks listed at a time.
 const PAGE: usize = 256;
 
-/// How long to wait when the drive has too much to do to read a chunk back.
+/// The delay before retrying a read that the drive rejected as busy.
 const BUSY_REST: Duration = Duration::from_secs(1);
 
-/// How long to wait when the drive cannot list what it holds: it has failed, and others will say so.
+/// The delay after the drive fails to list its chunks. That failure is reported elsewhere.
 const FAILED_REST: Duration = Duration::from_secs(600);
 
-/// A drive's scrub, running until it is stopped or dropped.
+/// A drive's scrubber. It runs until it is stopped or dropped.
 #[derive(Debug)]
 pub struct Scrub {
     stop: watch::Sender<bool>,
@@ -34,38 +34,34 @@ struct Loop {
     clock: Arc<dyn Clock>,
     stop: watch::Receiver<bool>,
     progress: Arc<Mutex<ScrubProgress>>,
-    /// Who wants a pass now.
+    /// Requests for a manual pass, with their rate.
     calls: watch::Receiver<Option<u64>>,
-    /// The pace of a pass that somebody asked for.
+    /// The rate of the manual pass in progress.
     pace: Option<u64>,
 }
 
-/// What ended a wait.
+/// Why a wait ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Woken {
-    /// Its time.
     Slept,
-    /// Somebody wants a pass now.
+    /// A manual pass was requested.
     Called,
-    /// Somebody wants it to stop.
     Stopped,
 }
 
 /// Why a pass ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
-    /// Everything was read.
     Done,
-    /// The drive cannot say what it holds.
+    /// The drive could not list its chunks.
     Failed,
-    /// Somebody wants a new one.
+    /// A manual pass was requested.
     Called,
-    /// Somebody wants it to stop.
     Stopped,
 }
 
 impl Scrub {
-    /// Starts it, inside a tokio runtime. How far it is is in the drive's [statistics](crate::DriveStats).
+    /// Must be called within a tokio runtime. Progress is reported in the drive's [statistics](crate::DriveStats).
     pub fn start(drive: Arc<Drive>, config: ScrubConfig, sink: Arc<dyn DamageSink>, clock: Arc<dyn Clock>) -> Self {
         let (stop, stopped) = watch::channel(false);
         let (progress, calls) = (drive.scrub_progress(), drive.scrub_calls());
@@ -73,11 +69,11 @@ impl Scrub {
         Self { stop, task: tokio::spawn(looped.run()) }
     }
 
-    /// Stops after the chunk under way and notes the position.
+    /// Stops after the current chunk and saves the position.
     pub async fn stop(self) {
         self.stop.send_replace(true);
         if let Err(error) = self.task.await {
-            tracing::error!(%error, "a scrub did not end by itself");
+            tracing::error!(%error, "scrub task failed");
         }
     }
 }
@@ -87,12 +83,12 @@ impl Loop {
         let mut position = match self.drive.load_scrub_position().await {
             Ok(position) => position,
             Err(error) => {
-                tracing::warn!(drive = %self.drive.drive(), %error, "the scrub begins anew");
+                tracing::warn!(drive = %self.drive.drive(), %error, "cannot load the scrub position; starting a new pass");
                 Position::default()
             }
         };
-        // Whoever was told of it may have ended together with this drive, and would not hear of it for weeks: another pass follows
-        // directly behind this one.
+        // Damage reports from before the restart may have been lost. Run another pass immediately, rather than weeks
+        // later.
         let mut owed = position.damaged > 0;
         loop {
             self.publish(&position);
@@ -111,7 +107,7 @@ impl Loop {
             if end == End::Done {
                 position = Position { finished: true, after: None, ..position };
                 self.pace = None;
-                tracing::info!(drive = %self.drive.drive(), ?position, "a scrub's pass is done");
+                tracing::info!(drive = %self.drive.drive(), ?position, "scrub pass completed");
             }
             self.note(&position).await;
             match end {
@@ -131,7 +127,7 @@ impl Loop {
             let page = match self.drive.list(position.after, PAGE).await {
                 Ok(page) => page,
                 Err(error) => {
-                    tracing::warn!(drive = %self.drive.drive(), %error, "a scrub cannot go on for now");
+                    tracing::warn!(drive = %self.drive.drive(), %error, "scrub paused: cannot list chunks");
                     return End::Failed;
                 }
             };
@@ -159,7 +155,7 @@ impl Loop {
         }
     }
 
-    /// Whether a chunk is sound, or gone, once the drive has found the time to read it: what was not read is not known.
+    /// Returns whether the chunk is intact or deleted. Retries while the drive is busy, so that no chunk is skipped.
     async fn judge(&mut self, stat: &ChunkStat, position: &Position) -> Result<bool, End> {
         loop {
             if let Some(sound) = self.read_back(stat, position).await {
@@ -169,7 +165,7 @@ impl Loop {
         }
     }
 
-    /// Whether a chunk is sound, or gone. What is neither was told. None where the drive is busy.
+    /// Returns whether the chunk is intact or deleted, and reports it otherwise. Returns `None` if the drive is busy.
     async fn read_back(&self, stat: &ChunkStat, position: &Position) -> Option<bool> {
         let error = match self.drive.read_back(stat.name).await {
             // Deleted since it was listed.
@@ -177,12 +173,12 @@ impl Loop {
             Err(ChunkError::Busy(_)) => return None,
             Err(error) => error,
         };
-        tracing::warn!(pass = position.pass, %error, "the scrub found damage");
+        tracing::warn!(pass = position.pass, %error, "scrub found a damaged chunk");
         self.sink.damaged(stat.name, self.drive.drive(), &error);
         Some(false)
     }
 
-    /// Waits in the midst of a pass, unless something ends that.
+    /// Waits during a pass, and returns an error if the pass must end.
     async fn pause(&mut self, long: Duration) -> Result<(), End> {
         match self.wait(long).await {
             Woken::Slept => Ok(()),
@@ -191,7 +187,7 @@ impl Loop {
         }
     }
 
-    /// Waits, and says what for. A call is heard again until a pass begins for it.
+    /// Waits for `duration` or an interruption. A manual request stays pending until its pass starts.
     async fn wait(&mut self, long: Duration) -> Woken {
         if *self.stop.borrow() {
             return Woken::Stopped;
@@ -205,9 +201,9 @@ impl Loop {
         }
         tokio::select! {
             biased;
-            // Also when the handle was dropped.
+            // This also fires when the handle is dropped.
             _ = self.stop.changed() => Woken::Stopped,
-            // The drive has the other end, and lives as long as this.
+            // The drive owns the sender, so the channel cannot close.
             _ = self.calls.changed() => {
                 self.calls.mark_changed();
                 Woken::Called
@@ -218,8 +214,8 @@ impl Loop {
 
     async fn note(&self, position: &Position) {
         if let Err(error) = self.drive.store_scrub_position(*position).await {
-            // The next start reads some chunks twice; the drive's own writes will say what is wrong with it.
-            tracing::warn!(drive = %self.drive.drive(), %error, "the scrub's position was not noted");
+            // The only cost is that some chunks are read again after a restart.
+            tracing::warn!(drive = %self.drive.drive(), %error, "cannot save the scrub position");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Rot is found and told, at a pace, and a restart goes on where it was.
+//! Tests of the scrubber's damage reports, rate limit and restart behavior.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -18,7 +18,7 @@ use crate::{Drive, DriveDir, DriveOptions, Formation, Identity};
 
 const DRIVE: DriveId = DriveId(0xD);
 
-/// Follows tokio's clock, which these tests pause.
+/// A clock that follows tokio's paused time.
 #[derive(Debug)]
 struct Paused(tokio::time::Instant);
 
@@ -91,7 +91,7 @@ fn rot(files: &FaultyFiles, chunk: &ChunkName, length: usize) {
             return files.flip_bit(&path, at as u64, 3).unwrap();
         }
     }
-    panic!("{chunk} is on no segment");
+    panic!("{chunk} was not found in any segment");
 }
 
 fn paused() -> tokio::runtime::Runtime {
@@ -107,7 +107,7 @@ fn config() -> ScrubConfig {
     }
 }
 
-/// Waits, in simulated time, until the drive's scrub is so far.
+/// Waits in simulated time until the scrub progress satisfies the predicate.
 async fn until(drive: &Drive, there: impl Fn(&ScrubProgress) -> bool) -> ScrubProgress {
     for _ in 0..100_000 {
         if let Some(progress) = drive.stats().scrub.filter(&there) {
@@ -115,11 +115,11 @@ async fn until(drive: &Drive, there: impl Fn(&ScrubProgress) -> bool) -> ScrubPr
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    panic!("the scrub does not get there: {:?}", drive.stats().scrub);
+    panic!("timed out waiting for scrub progress: {:?}", drive.stats().scrub);
 }
 
 #[test]
-fn rot_and_bad_places_are_told_in_every_pass_at_the_pace_that_was_set() {
+fn each_pass_reports_damage_at_configured_rate() {
     let files = disk();
     paused().block_on(async {
         let drive = open(&files, 1);
@@ -135,25 +135,25 @@ fn rot_and_bad_places_are_told_in_every_pass_at_the_pace_that_was_set() {
         let first = until(&drive, |progress| progress.finished).await;
         assert_eq!((first.pass, first.chunks, first.damaged), (1, 20, 1));
         let took = cairn_core::Clock::elapsed(&*clock).0;
-        assert!(took >= Duration::from_secs(19) && took < Duration::from_secs(22), "a chunk in a second: {took:?}");
+        assert!(took >= Duration::from_secs(19) && took < Duration::from_secs(22), "expected one chunk per second: {took:?}");
 
-        // What the device cannot read any more is damage, too.
+        // An unreadable sector also counts as damage.
         let segment = path().join("chunks/0000000001.segment");
         files.set_unreadable(&segment, 8192..12288).unwrap();
         let (chunk, what) = told.recv().await.unwrap();
         assert!(chunk == name(0, 0) && what.contains("cannot be read"), "{chunk}: {what}");
         assert!(cairn_core::Clock::elapsed(&*clock).0 >= Duration::from_secs(1000), "not before the next pass is due");
-        assert_eq!(told.recv().await.unwrap().0, name(7, 0), "told again for as long as it is there");
+        assert_eq!(told.recv().await.unwrap().0, name(7, 0), "damage is reported in every pass");
         assert!(drive.delete(name(7, 0)).await.unwrap());
         files.set_unreadable(&segment, 0..0).unwrap();
         let third = until(&drive, |progress| progress.pass == 3 && progress.finished).await;
-        assert_eq!((third.chunks, third.damaged), (19, 0), "what was repaired is forgotten");
+        assert_eq!((third.chunks, third.damaged), (19, 0), "a deleted chunk is no longer reported");
         scrub.stop().await;
     });
 }
 
 #[test]
-fn a_restart_goes_on_where_the_scrub_was() {
+fn pass_resumes_after_restart() {
     let files = disk();
     paused().block_on(async {
         let drive = open(&files, 1);
@@ -167,7 +167,7 @@ fn a_restart_goes_on_where_the_scrub_was() {
         scrub.stop().await;
         drive.close().await.unwrap();
     });
-    // Politely stopped, and then cut off: what was noted last counts.
+    // Resume from the last saved position, first after a clean stop and then after a crash.
     for (seed, least) in [(2, 15), (3, 25)] {
         files.crash();
         paused().block_on(async {
@@ -185,7 +185,7 @@ fn a_restart_goes_on_where_the_scrub_was() {
             drop(scrub);
         });
     }
-    // A position that is rubbish costs a pass, nothing else.
+    // A corrupt position file only restarts the pass.
     let file = files.open(&path().join("scrub.position")).unwrap();
     file.write_all_vectored_at(&[bytes::Bytes::from_static(b"rubbish")], 3).unwrap();
     paused().block_on(async {
@@ -197,7 +197,8 @@ fn a_restart_goes_on_where_the_scrub_was() {
     });
 }
 
-/// One life of a drive, until its scrub is so far: where it was then, how long that took, and what it told.
+/// Opens the drive and scrubs until the predicate holds. Returns the progress, the elapsed time and the number of
+/// reports.
 fn live(files: &FaultyFiles, seed: u64, there: impl Fn(&ScrubProgress) -> bool) -> (ScrubProgress, Duration, usize) {
     paused().block_on(async {
         let (drive, clock) = (open(files, seed), Arc::new(Paused(tokio::time::Instant::now())));
@@ -211,9 +212,9 @@ fn live(files: &FaultyFiles, seed: u64, there: impl Fn(&ScrubProgress) -> bool) 
     })
 }
 
-/// Whoever was told may have lost his memory in the same moment.
+/// The receiver of the reports may have restarted too.
 #[test]
-fn what_was_found_before_a_restart_is_looked_for_again_soon() {
+fn damage_found_before_restart_triggers_another_pass() {
     let files = disk();
     one_life(&files, 1, async |drive| {
         for counter in 0..20 {
@@ -223,16 +224,16 @@ fn what_was_found_before_a_restart_is_looked_for_again_soon() {
     rot(&files, &name(7, 0), 9000);
     let (found, _, told) = live(&files, 2, |progress| progress.chunks >= 12);
     assert_eq!((found.pass, found.damaged, told), (1, 1, 1));
-    // The rest of that pass first, so that a drive whose machine often restarts is read to its end, too.
+    // The current pass finishes first, so that a drive that restarts often is still read to the end.
     let (found, took, told) = live(&files, 3, |progress| progress.pass == 2 && progress.finished);
     assert_eq!((found.chunks, found.damaged, told), (20, 1, 1));
-    assert!(took < Duration::from_secs(40), "not when the next pass is due: {took:?}");
+    assert!(took < Duration::from_secs(40), "the pass starts before it is scheduled: {took:?}");
     one_life(&files, 4, async |drive| assert!(drive.delete(name(7, 0)).await.unwrap()));
     let (found, took, told) = live(&files, 5, |progress| progress.pass == 3 && progress.finished);
     assert_eq!((found.damaged, told), (0, 0));
     assert!(took < Duration::from_secs(40), "{took:?}");
     let (found, ..) = live(&files, 6, |progress| progress.pass > 0);
-    assert_eq!((found.pass, found.finished), (3, true), "all was sound, so the next one is due in its time");
+    assert_eq!((found.pass, found.finished), (3, true), "without damage, the next pass follows the schedule");
 }
 
 fn one_life(files: &FaultyFiles, seed: u64, body: impl AsyncFnOnce(&Drive)) {
@@ -244,7 +245,7 @@ fn one_life(files: &FaultyFiles, seed: u64, body: impl AsyncFnOnce(&Drive)) {
 }
 
 #[test]
-fn whoever_asks_gets_a_pass_at_once_and_at_that_pace() {
+fn manual_pass_starts_immediately_at_requested_rate() {
     let files = disk();
     paused().block_on(async {
         let drive = open(&files, 1);
@@ -255,7 +256,7 @@ fn whoever_asks_gets_a_pass_at_once_and_at_that_pace() {
         let clock = Arc::new(Paused(tokio::time::Instant::now()));
         let scrub = Scrub::start(drive.clone(), config(), sink, clock.clone());
         let now = || cairn_core::Clock::elapsed(&*clock).0;
-        // In the midst of a pass: all of it is read from now on, what the pass had behind it too.
+        // A request during a pass restarts from the first chunk.
         until(&drive, |progress| progress.chunks == 10).await;
         rot(&files, &name(3, 0), 9000);
         let asked = now();
@@ -263,12 +264,12 @@ fn whoever_asks_gets_a_pass_at_once_and_at_that_pace() {
         let second = until(&drive, |progress| progress.pass == 2 && progress.finished).await;
         assert_eq!((second.chunks, second.damaged, told.recv().await.unwrap().0), (20, 1, name(3, 0)));
         assert!(now() - asked < Duration::from_secs(4), "ten times as fast: {:?}", now() - asked);
-        // While it rests.
+        // A request between passes.
         let asked = now();
         drive.scrub_now(122_880);
         until(&drive, |progress| progress.pass == 3 && progress.finished).await;
-        assert!(now() - asked < Duration::from_secs(4), "not when the next one is due");
-        // The one behind it goes by the schedule.
+        assert!(now() - asked < Duration::from_secs(4), "the pass starts before it is scheduled");
+        // The next pass follows the schedule.
         until(&drive, |progress| progress.pass == 4).await;
         let began = now();
         assert!(began - asked > Duration::from_secs(900));
@@ -278,9 +279,9 @@ fn whoever_asks_gets_a_pass_at_once_and_at_that_pace() {
     });
 }
 
-/// What a drive has no time to read was not read, and is not counted as sound.
+/// A chunk that could not be read because the drive was busy must not count as intact.
 #[test]
-fn a_busy_drive_is_waited_for() {
+fn scrub_retries_while_drive_is_busy() {
     let files = disk();
     paused().block_on(async {
         let options = DriveOptions {
@@ -299,7 +300,7 @@ fn a_busy_drive_is_waited_for() {
         let (sink, _told) = Told::new();
         let scrub = Scrub::start(drive.clone(), config(), sink, Arc::new(Paused(tokio::time::Instant::now())));
         until(&drive, |progress| progress.chunks == 1).await;
-        // Somebody else's read stands still, and nobody may wait behind it.
+        // Block another read, which occupies the only read slot.
         let (release, held) = std::sync::mpsc::channel::<()>();
         let held = Mutex::new(held);
         files.before_each(move |operation, _| {
@@ -325,7 +326,7 @@ fn a_busy_drive_is_waited_for() {
 }
 
 #[test]
-fn a_pass_takes_half_of_its_period_within_the_bounds() {
+fn rate_targets_half_the_period_within_limits() {
     let config = ScrubConfig::default();
     assert_eq!(config.bytes_per_second(0), config.bytes_per_second_min);
     assert_eq!(config.bytes_per_second(u64::MAX), config.bytes_per_second_max);
@@ -335,7 +336,7 @@ fn a_pass_takes_half_of_its_period_within_the_bounds() {
 }
 
 #[test]
-fn a_pass_is_due_when_its_period_is_over_and_at_once_when_it_was_cut_short() {
+fn pass_is_due_after_period_or_immediately_if_unfinished() {
     let config = ScrubConfig { period: Duration::from_secs(100), ..ScrubConfig::default() };
     let rest = |position: Position, now: u64| config.rest(&position, WallTime(now)).as_secs();
     let done = Position { pass: 1, began: Some(WallTime(50_000)), finished: true, ..Position::default() };
@@ -343,24 +344,24 @@ fn a_pass_is_due_when_its_period_is_over_and_at_once_when_it_was_cut_short() {
     assert_eq!(rest(done, 50_000), 100);
     assert_eq!(rest(done, 149_000), 1);
     assert_eq!(rest(done, 1_000_000), 0);
-    assert_eq!(rest(done, 0), 100, "a calendar that was set back does not put it off for ever");
+    assert_eq!(rest(done, 0), 100, "setting the wall clock back delays a pass by at most one period");
     assert_eq!(rest(Position { finished: false, ..done }, 50_000), 0);
 }
 
 #[test]
-fn a_pace_is_kept_and_lost_time_is_not_made_up_for() {
+fn rate_limiter_allows_only_a_bounded_burst() {
     let ms = Duration::from_millis;
     let mut pace = Pace::from(ms(0));
     assert_eq!(pace.after(1000, 1000, ms(0)), ms(1000));
-    assert_eq!(pace.after(500, 1000, ms(1200)), ms(300), "what reading took counts");
+    assert_eq!(pace.after(500, 1000, ms(1200)), ms(300), "read time counts toward the delay");
     assert_eq!(pace.after(500, 1000, ms(60_000)), ms(0));
     assert_eq!(pace.after(500, 1000, ms(60_000)), ms(0));
-    assert_eq!(pace.after(500, 1000, ms(60_000)), ms(500), "after a second's worth the pace is kept again");
+    assert_eq!(pace.after(500, 1000, ms(60_000)), ms(500), "the burst is limited to one second");
 }
 
 proptest! {
     #[test]
-    fn positions_survive_and_rubbish_does_not(
+    fn position_round_trips_and_rejects_corruption(
         pass: u64, began: Option<u64>, finished: bool, after: Option<u64>, figures: [u64; 3], cut in 0usize..104, bit in 0usize..832,
     ) {
         let [chunks, bytes, damaged] = figures;

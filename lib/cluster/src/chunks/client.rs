@@ -1,4 +1,4 @@
-//! The end that asks: a drive of another node as a [`ChunkStore`].
+//! [`RemoteDrive`]: a [`ChunkStore`] for a drive on another node.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,47 +18,45 @@ use crate::client::pool::Pool;
 use crate::message::Payload;
 use crate::service::{Declined, Method, ServiceId};
 
-/// How long a drive may take for one answer. Longer than a disk that tries a bad sector again; whoever cannot wait drops
-/// the call.
+/// Long enough for a disk to retry a bad sector. A caller with a shorter deadline drops the future.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A drive across the network. Clones are not needed: it stands in [`cairn_core::Drives`] like any other.
+/// A drive on another node. It is registered in [`cairn_core::Drives`] like a local drive.
 #[derive(Debug)]
 pub struct RemoteDrive {
     pool: Arc<Pool>,
     node: NodeId,
     drive: DriveId,
     known: Mutex<Known>,
-    /// Why nobody waits for its node at the moment; none while the node is thought to be alive.
+    /// Why the node is considered down, or `None` while it is considered alive.
     distrusted: follow::Sender<Option<Arc<str>>>,
 }
 
 impl RemoteDrive {
-    /// A drive of a node whose address the pool knows, or will know. Until [`Self::refresh`] or any other call has
-    /// succeeded, its health says that nothing was heard of it.
+    /// The pool need not know the node's address yet. The drive is reported as not writable until [`Self::refresh`] or
+    /// another call returns a health report.
     pub fn new(pool: Arc<Pool>, node: NodeId, drive: DriveId) -> Arc<Self> {
         Arc::new(Self { pool, node, drive, known: Mutex::default(), distrusted: follow::Sender::new(None) })
     }
 
-    /// The node that has it.
     pub fn node(&self) -> NodeId {
         self.node
     }
 
-    /// Asks how the drive is. [`ChunkStore::health`] answers at once, with what was heard last.
+    /// Fetches the drive's health from its node. [`ChunkStore::health`] returns the cached value.
     pub async fn refresh(&self) -> Result<DriveHealth, ChunkError> {
         self.ask(Class::Control, wire::HEALTH, &[], Payload::empty()).await?;
         Ok(self.health())
     }
 
-    /// Its node is thought to be gone: calls under way are given up at once, whatever became of them, and others are
-    /// refused, until [`Self::trust`]. A drive that is slow is another matter.
+    /// Marks the node as down. Calls in progress fail immediately with an unknown outcome, and new calls fail until
+    /// [`Self::mark_up`]. This is not meant for a drive that is merely slow.
     pub fn distrust(&self, why: Arc<str>) {
         self.known().missed(why.clone());
         self.distrusted.replace(Some(why));
     }
 
-    /// Its node is alive: it may be asked again. It takes writes once it has answered.
+    /// Allows calls again. The drive becomes writable after its next response.
     pub fn trust(&self) {
         self.distrusted.change(|why| why.take().is_some());
     }
@@ -72,10 +70,10 @@ impl RemoteDrive {
     }
 
     fn malformed(&self, malformed: Malformed) -> ChunkError {
-        self.unavailable(format!("node {} answered with a {malformed}", self.node))
+        self.unavailable(format!("node {} returned a {malformed}", self.node))
     }
 
-    /// Calls the node, and remembers what it says about the drive's health.
+    /// Calls the node and caches any health report in the response.
     async fn ask(
         &self,
         class: Class,
@@ -84,10 +82,10 @@ impl RemoteDrive {
         body: Payload,
     ) -> Result<(Bytes, Payload), ChunkError> {
         let answer = self.ask_if_known(class, method, arguments, body).await?;
-        answer.ok_or_else(|| self.unavailable(format!("node {} does not know method {}", self.node, method.0)))
+        answer.ok_or_else(|| self.unavailable(format!("node {} does not support method {}", self.node, method.0)))
     }
 
-    /// The same; none where the node is of a release that does not know the method.
+    /// Like `call`, but returns `None` if the node's release does not support the method.
     async fn ask_if_known(
         &self,
         class: Class,
@@ -99,10 +97,10 @@ impl RemoteDrive {
         let mut distrusted = self.distrusted.subscribe();
         let called = tokio::select! {
             biased;
-            // The sender lives in this drive, so there is always something to wait for.
+            // `self` owns the sender, so the channel cannot close.
             why = distrusted.wait_for(Option::is_some) => {
                 let why = why.ok().and_then(|why| why.clone());
-                return Err(self.unavailable(why.unwrap_or_else(|| Arc::from("its node is gone"))));
+                return Err(self.unavailable(why.unwrap_or_else(|| Arc::from("its node is down"))));
             }
             called = self.pool.call(self.node, class, call, PATIENCE) => called,
         };
@@ -121,7 +119,7 @@ impl RemoteDrive {
         let head = wire::decode_answer(self.drive, &answer.head).map_err(|malformed| self.malformed(malformed))?;
         match (head.health, &head.result) {
             (Some(report), _) => self.known().heard(report),
-            // The node lives and has not got it: it did not come up with its machine.
+            // The node is alive but does not have the drive, which failed to open at startup.
             (None, Err(error)) if method == wire::HEALTH => self.known().missed(Arc::from(error.to_string())),
             (None, Err(ChunkError::Unavailable(..))) => {}
             (None, _) => self.known().answered(),
@@ -145,7 +143,7 @@ impl RemoteDrive {
         let head = self.chunk_head(&head)?;
         let Payload::Unproven(mut parts) = body else { return Err(self.malformed(Malformed("chunk"))) };
         let length: usize = parts.iter().map(Bytes::len).sum();
-        // What a slice asserts, asked of an answer that another process made.
+        // Check what `ChunkSlice::new` asserts, since these values come from another process.
         if range.start > range.end || range.end > head.length() || head.aligned(range.clone()).len() != length {
             return Err(self.malformed(Malformed("chunk")));
         }
@@ -157,7 +155,7 @@ impl RemoteDrive {
         Ok(ChunkSlice::new(head, range, blocks))
     }
 
-    /// In pages that fit a message.
+    /// Fetches the listing in pages that fit in one message.
     async fn listing(&self, after: Option<ChunkName>, limit: usize) -> Result<Vec<ChunkStat>, ChunkError> {
         let (mut stats, mut after) = (Vec::new(), after);
         loop {
@@ -202,7 +200,7 @@ impl ChunkStore for RemoteDrive {
     }
 
     fn read_back(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHead>, ChunkError>> {
-        // As slow as the device: it shall not stand in the way of small calls.
+        // This reads the whole chunk from the device, so keep it off the control connections.
         self.ask_for_head(Class::Bulk, wire::READ_BACK, name).boxed()
     }
 

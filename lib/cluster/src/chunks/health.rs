@@ -1,4 +1,4 @@
-//! A drive's health on both ends of the wire: numbered where it is reported, the newest kept where it arrives.
+//! Drive health reports. The serving node numbers them, and the client keeps the newest.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,7 +8,7 @@ use cairn_core::{ChunkStore, DriveId};
 
 use super::wire::HealthReport;
 
-/// Numbers reports of the drives of one process.
+/// Assigns sequence numbers to the health reports of this process.
 #[derive(Debug)]
 pub(super) struct Reporter {
     process: u64,
@@ -16,12 +16,12 @@ pub(super) struct Reporter {
 }
 
 impl Reporter {
-    /// `process` is drawn at each start.
+    /// `process` is a random id chosen at startup.
     pub(super) fn new(process: u64) -> Self {
         Self { process, numbers: Mutex::default() }
     }
 
-    /// How the drive is now. Asked under the lock, so that a greater number is never an older state.
+    /// Reads the health under the lock, so that a higher sequence number never describes an older state.
     pub(super) fn report(&self, drive: &dyn ChunkStore) -> HealthReport {
         let mut numbers = self.numbers.lock().unwrap_or_else(PoisonError::into_inner);
         let number = numbers.entry(drive.drive()).or_default();
@@ -30,22 +30,21 @@ impl Reporter {
     }
 }
 
-/// What is known of a remote drive.
+/// The last known health of a remote drive.
 #[derive(Debug)]
 pub(super) struct Known {
     newest: Option<HealthReport>,
-    /// Why it cannot be asked, while it cannot.
+    /// Set while the drive is unreachable.
     silent: Option<Arc<str>>,
 }
 
 impl Default for Known {
     fn default() -> Self {
-        Self { newest: None, silent: Some(Arc::from("not heard of yet")) }
+        Self { newest: None, silent: Some(Arc::from("no health report received yet")) }
     }
 }
 
 impl Known {
-    /// A report came.
     pub(super) fn heard(&mut self, report: HealthReport) {
         self.silent = None;
         let overtaken = self
@@ -57,19 +56,18 @@ impl Known {
         }
     }
 
-    /// The node answered, whatever it said.
+    /// Records a response that carried no health report.
     pub(super) fn answered(&mut self) {
         if self.newest.is_some() {
             self.silent = None;
         }
     }
 
-    /// The node could not be asked.
     pub(super) fn missed(&mut self, why: Arc<str>) {
         self.silent = Some(why);
     }
 
-    /// The newest figures; a drive that cannot be asked takes no writes.
+    /// The newest report. An unreachable drive is reported as not writable.
     pub(super) fn health(&self) -> DriveHealth {
         let known = self.newest.as_ref().map_or(
             DriveHealth {
@@ -108,18 +106,18 @@ mod tests {
     }
 
     #[test]
-    fn an_overtaken_report_does_not_stand_for_the_newest() {
+    fn reordered_report_is_ignored() {
         let mut known = Known::default();
-        assert!(known.health().writable.is_err(), "nothing is written to a drive that nobody has heard of");
+        assert!(known.health().writable.is_err(), "a drive without a report must not be writable");
         known.heard(report(1, 5));
         known.heard(report(1, 3));
         assert_eq!(known.health(), report(1, 5).health);
         known.heard(report(2, 1));
-        assert_eq!(known.health().chunks, 1, "another process counts anew");
+        assert_eq!(known.health().chunks, 1, "sequence numbers restart with a new process");
     }
 
     #[test]
-    fn a_silent_drive_takes_no_writes_and_keeps_its_figures() {
+    fn unreachable_drive_is_unwritable_and_keeps_its_statistics() {
         let mut known = Known::default();
         known.heard(report(1, 5));
         known.missed(Arc::from("gone"));

@@ -1,4 +1,4 @@
-//! The end that has the drives.
+//! [`ChunkService`]: serves the local drives to other nodes.
 
 use std::sync::Arc;
 
@@ -12,7 +12,6 @@ use super::wire::{self, Malformed};
 use crate::message::Payload;
 use crate::service::{Declined, Failure, Reply, Request, Service};
 
-/// Serves this process's own drives to other nodes.
 #[derive(Debug)]
 pub struct ChunkService {
     drives: Arc<Drives>,
@@ -26,7 +25,7 @@ impl From<Malformed> for Failure {
 }
 
 impl ChunkService {
-    /// `drives` are those of this process, and none that are remote to it: a call is never passed on.
+    /// `drives` must contain only local drives. Requests are never forwarded.
     pub fn new(drives: Arc<Drives>, entropy: &dyn Entropy) -> Arc<Self> {
         Arc::new(Self { drives, reporter: Reporter::new(entropy.next_u64()) })
     }
@@ -84,25 +83,25 @@ impl ChunkService {
         }
     }
 
-    /// An answer with the drive's health after it.
+    /// Builds a reply that includes the drive's current health.
     fn changed(&self, store: &dyn ChunkStore, result: Result<Bytes, ChunkError>) -> Reply {
         let result = result.as_ref().map(|value| &value[..]);
         Reply::head(wire::encode_answer(result, Some(self.reporter.report(store))))
     }
 }
 
-/// A chunk as it arrived, checked block by block: the drive believes what it is given, and acknowledges what it keeps.
-/// Hashing holds up this thread for half a millisecond where a chunk is 4 MiB, less than handing it over would cost.
+/// Verifies every block of a received chunk, because the drive stores its input without checking it. Hashing 4 MiB
+/// blocks this thread for about 0.5 ms, which is cheaper than moving the work to another thread.
 fn take_chunk(head: Bytes, body: Payload) -> Result<ChunkRecord, Failure> {
     let Payload::Unproven(body) = body else { return Err(Declined::NotUnderstood.into()) };
     let head = ChunkHead::decode(&head).map_err(|_| Declined::NotUnderstood)?;
     let length: usize = body.iter().map(Bytes::len).sum();
     if length != head.length() as usize {
-        return Err(Failure::Garbled("a chunk is not as long as its head says"));
+        return Err(Failure::Garbled("chunk length does not match its head"));
     }
     let found = ChunkHead::seal(*head.name(), head.geometry(), head.block_bytes(), head.written(), &body);
     if found != head {
-        return Err(Failure::Garbled("a chunk's bytes are not those of its head"));
+        return Err(Failure::Garbled("chunk data does not match the hashes in its head"));
     }
     Ok(ChunkRecord { head: Arc::new(head), body })
 }

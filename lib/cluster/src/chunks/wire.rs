@@ -1,4 +1,4 @@
-//! What drives are asked and what they answer, as bytes. Pure. The layouts are in `docs/formats/wire.md`.
+//! Encoding of chunk service requests and responses. See `docs/formats/wire.md`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,20 +20,19 @@ pub(super) const HEALTH: Method = Method(7);
 pub(super) const DIGEST: Method = Method(8);
 pub(super) const DELETE_AROUND: Method = Method(9);
 
-/// The longest page of a listing that is asked for at once: below 3 MiB.
+/// The most entries in one listing page, which keeps it below 3 MiB.
 pub(super) const PAGE_MAX: usize = 65_536;
 
-/// Longer words of an error are cut: they are for people.
+/// Longer error messages are truncated.
 const WORDS_BYTES_MAX: usize = 1024;
 
 const STAT_BYTES: usize = ChunkName::BYTES + 8;
 
-/// Bytes that do not make sense. Nothing is done with them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed {0}")]
 pub(super) struct Malformed(pub &'static str);
 
-/// The drive that a call is about stands before everything else.
+/// Prefixes a request's arguments with the id of the drive.
 pub(super) fn about(drive: DriveId, rest: &[&[u8]]) -> Bytes {
     let mut bytes = Vec::with_capacity(DriveId::BYTES + rest.iter().map(|part| part.len()).sum::<usize>());
     bytes.extend_from_slice(&drive.to_bytes());
@@ -41,13 +40,11 @@ pub(super) fn about(drive: DriveId, rest: &[&[u8]]) -> Bytes {
     Bytes::from(bytes)
 }
 
-/// The inverse of [`about`].
 pub(super) fn split_drive(mut head: Bytes) -> Result<(DriveId, Bytes), Malformed> {
     let drive = head.get(..DriveId::BYTES).and_then(|bytes| bytes.try_into().ok()).ok_or(Malformed("drive"))?;
     Ok((DriveId::from_bytes(drive), head.split_off(DriveId::BYTES)))
 }
 
-/// A chunk's name and a range of it.
 pub(super) fn encode_range(name: &ChunkName, range: &Range<u32>) -> [u8; ChunkName::BYTES + 8] {
     let mut bytes = [0; ChunkName::BYTES + 8];
     bytes[..ChunkName::BYTES].copy_from_slice(&name.to_bytes());
@@ -60,7 +57,6 @@ fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_be_bytes(bytes.get(at..at + 4)?.try_into().ok()?))
 }
 
-/// The inverse of [`encode_range`].
 pub(super) fn decode_range(bytes: &[u8]) -> Result<(ChunkName, Range<u32>), Malformed> {
     let range = || {
         let name = ChunkName::from_slice(bytes.get(..ChunkName::BYTES)?)?;
@@ -70,17 +66,15 @@ pub(super) fn decode_range(bytes: &[u8]) -> Result<(ChunkName, Range<u32>), Malf
     range().ok_or(Malformed("range"))
 }
 
-/// A chunk's name alone.
 pub(super) fn decode_name(bytes: &[u8]) -> Result<ChunkName, Malformed> {
     ChunkName::from_slice(bytes).ok_or(Malformed("name"))
 }
 
-/// Names, one after the other.
 pub(super) fn encode_names(names: &[ChunkName]) -> Bytes {
     names.iter().flat_map(|name| name.to_bytes()).collect()
 }
 
-/// The inverse of [`encode_names`], for as many as are deleted at once.
+/// Rejects more names than one batched delete may contain.
 pub(super) fn decode_names(bytes: &[u8]) -> Result<Vec<ChunkName>, Malformed> {
     if bytes.len() > DOOMED_MAX * ChunkName::BYTES {
         return Err(Malformed("list of names"));
@@ -88,15 +82,13 @@ pub(super) fn decode_names(bytes: &[u8]) -> Result<Vec<ChunkName>, Malformed> {
     bytes.chunks(ChunkName::BYTES).map(decode_name).collect()
 }
 
-/// Which page of a listing.
 pub(super) fn encode_page(after: Option<ChunkName>, limit: usize) -> Vec<u8> {
-    let limit = u32::try_from(limit.min(PAGE_MAX)).expect("the longest page is short");
+    let limit = u32::try_from(limit.min(PAGE_MAX)).expect("PAGE_MAX fits in u32");
     let mut bytes = limit.to_be_bytes().to_vec();
     bytes.extend(after.into_iter().flat_map(ChunkName::to_bytes));
     bytes
 }
 
-/// The inverse of [`encode_page`].
 pub(super) fn decode_page(bytes: &[u8]) -> Result<(Option<ChunkName>, usize), Malformed> {
     let limit = u32_at(bytes, 0).ok_or(Malformed("page"))? as usize;
     if limit > PAGE_MAX {
@@ -108,14 +100,13 @@ pub(super) fn decode_page(bytes: &[u8]) -> Result<(Option<ChunkName>, usize), Ma
     }
 }
 
-/// Which part of a listing a digest is wanted of: one byte says which of the two bounds follow it.
+/// Encodes the range of a digest. The first byte has one bit for each bound that follows.
 pub(super) fn encode_bounds(after: Option<ChunkName>, until: Option<ChunkName>) -> Vec<u8> {
     let mut bytes = vec![u8::from(after.is_some()) | u8::from(until.is_some()) << 1];
     bytes.extend(after.into_iter().chain(until).flat_map(ChunkName::to_bytes));
     bytes
 }
 
-/// The inverse of [`encode_bounds`].
 pub(super) fn decode_bounds(bytes: &[u8]) -> Result<(Option<ChunkName>, Option<ChunkName>), Malformed> {
     let malformed = Malformed("bounds");
     let (&which, names) = bytes.split_first().ok_or(malformed)?;
@@ -131,12 +122,10 @@ pub(super) fn decode_bounds(bytes: &[u8]) -> Result<(Option<ChunkName>, Option<C
     Ok(bounds)
 }
 
-/// What a part of a listing amounts to.
 pub(super) fn encode_digest(digest: &RangeDigest) -> Bytes {
     Bytes::from([&digest.chunks.to_be_bytes()[..], &digest.hash].concat())
 }
 
-/// The inverse of [`encode_digest`].
 pub(super) fn decode_digest(bytes: &[u8]) -> Result<RangeDigest, Malformed> {
     let digest = || {
         let (chunks, hash) = bytes.split_at_checked(8)?;
@@ -145,7 +134,6 @@ pub(super) fn decode_digest(bytes: &[u8]) -> Result<RangeDigest, Malformed> {
     digest().ok_or(Malformed("digest"))
 }
 
-/// A page of a listing.
 pub(super) fn encode_stats(stats: &[ChunkStat]) -> Bytes {
     let mut bytes = Vec::with_capacity(stats.len() * STAT_BYTES);
     for stat in stats {
@@ -155,7 +143,6 @@ pub(super) fn encode_stats(stats: &[ChunkStat]) -> Bytes {
     Bytes::from(bytes)
 }
 
-/// The inverse of [`encode_stats`].
 pub(super) fn decode_stats(bytes: &[u8]) -> Result<Vec<ChunkStat>, Malformed> {
     if !bytes.len().is_multiple_of(STAT_BYTES) {
         return Err(Malformed("listing"));
@@ -168,13 +155,12 @@ pub(super) fn decode_stats(bytes: &[u8]) -> Result<Vec<ChunkStat>, Malformed> {
     bytes.chunks_exact(STAT_BYTES).map(stat).collect::<Option<_>>().ok_or(Malformed("listing"))
 }
 
-/// What a drive says of its health, and when: reports of one process are numbered, so that one that was overtaken on its
-/// way does not stand for the newest.
+/// A drive's health, with a sequence number so that the client can discard reports that arrive out of order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct HealthReport {
-    /// Drawn at each start of the process that has the drive.
+    /// A random id chosen when the serving process starts.
     pub process: u64,
-    /// Grows by one with each report.
+    /// Incremented for each report.
     pub number: u64,
     pub health: DriveHealth,
 }
@@ -217,14 +203,14 @@ enum ErrorWire {
     Busy,
 }
 
-/// The head of every answer: what happened, and how the drive is after it.
+/// The head of every response: the result, and the drive's health after the operation.
 #[derive(Encode, Decode)]
 struct AnswerWire {
     #[n(0)]
     error: Option<ErrorWire>,
     #[n(1)]
     health: Option<HealthWire>,
-    /// What the method answers, where it fits in a head: a chunk's head, or one byte.
+    /// The return value, if it is small enough for the head, such as a chunk head or a flag.
     #[n(2)]
     #[cbor(with = "minicbor::bytes")]
     value: Vec<u8>,
@@ -277,7 +263,7 @@ impl ErrorWire {
         }
     }
 
-    /// Every error of a drive names that drive, and it is the one that was asked.
+    /// The drive id is not transmitted, since it is always that of the request.
     fn error(self, drive: DriveId) -> Result<ChunkError, Malformed> {
         Ok(match self {
             Self::NotFound(name) => ChunkError::NotFound(decode_name(&name)?, drive),
@@ -290,7 +276,6 @@ impl ErrorWire {
     }
 }
 
-/// An answer's head: what happened, the drive's health after it, and the value.
 pub(super) fn encode_answer(result: Result<&[u8], &ChunkError>, health: Option<HealthReport>) -> Bytes {
     let answer = AnswerWire {
         error: result.err().map(ErrorWire::new),
@@ -300,13 +285,12 @@ pub(super) fn encode_answer(result: Result<&[u8], &ChunkError>, health: Option<H
     Bytes::from(minicbor::to_vec(answer).expect("encoding into memory does not fail"))
 }
 
-/// What an answer's head said.
 pub(super) struct AnswerHead {
     pub result: Result<Bytes, ChunkError>,
     pub health: Option<HealthReport>,
 }
 
-/// The inverse of [`encode_answer`]. The head was bounded when it arrived.
+/// The length of `bytes` was already limited when the message was received.
 pub(super) fn decode_answer(drive: DriveId, bytes: &[u8]) -> Result<AnswerHead, Malformed> {
     let answer: AnswerWire = minicbor::decode(bytes).map_err(|_| Malformed("answer"))?;
     let result = match answer.error {
@@ -331,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn every_error_crosses_without_loss() {
+    fn every_error_round_trips() {
         let errors = [
             ChunkError::NotFound(name(1, 2), DRIVE),
             ChunkError::Damaged { chunk: name(3, 4), drive: DRIVE, what: "block 7".to_owned() },
@@ -348,7 +332,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_asked_and_answered_survives(a: u64, position: u8, start: u32, end: u32, limit in 0..=PAGE_MAX) {
+        fn requests_and_responses_round_trip(a: u64, position: u8, start: u32, end: u32, limit in 0..=PAGE_MAX) {
             let name = name(a, position);
             prop_assert_eq!(decode_range(&encode_range(&name, &(start..end))), Ok((name, start..end)));
             prop_assert_eq!(decode_page(&encode_page(Some(name), limit)), Ok((Some(name), limit)));
@@ -382,7 +366,7 @@ mod tests {
         }
 
         #[test]
-        fn foreign_bytes_are_refused_and_never_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
+        fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
             let _ = (decode_range(&bytes).is_ok(), decode_page(&bytes).is_ok(), decode_stats(&bytes).is_ok());
             let _ = (decode_bounds(&bytes).is_ok(), decode_digest(&bytes).is_ok());
             let _ = (decode_answer(DRIVE, &bytes).is_ok(), split_drive(Bytes::from(bytes)).is_ok());
@@ -390,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_and_overlong_bytes_are_refused() {
+    fn truncated_and_overlong_input_is_rejected() {
         let range = encode_range(&name(1, 1), &(0..5));
         assert!(decode_range(&range[..range.len() - 1]).is_err());
         assert!(decode_range(&[&range[..], b"x"].concat()).is_err());

@@ -1,16 +1,14 @@
-//! When a peer that could not be reached is tried again. Pure.
+//! Exponential backoff with jitter for reconnecting to an unreachable peer.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The first rest.
 const REST_MIN: Duration = Duration::from_millis(50);
 
-/// The longest: a peer that is back is noticed this soon, even if it does not call us.
+/// Bounds how long it takes to notice that a peer is back, even if it does not contact this node.
 const REST_MAX: Duration = Duration::from_secs(2);
 
-/// How often an address failed in a row, and how long it is left alone.
 #[derive(Debug, Default)]
 pub(super) struct Backoff {
     failures: u32,
@@ -18,13 +16,13 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    /// How long to rest still, if at all.
+    /// The time until the next attempt is allowed, or `None` if it is allowed now.
     pub(super) fn rest(&self, now: Instant) -> Option<Duration> {
         self.until.and_then(|until| until.checked_duration_since(now)).filter(|rest| !rest.is_zero())
     }
 
-    /// An attempt failed. Attempts that were under way at the same time count once. Half of the rest is drawn, so that
-    /// many who lost one peer do not come back at one moment.
+    /// Concurrent failures count as one. Half of the delay is random, so that nodes that lost the same peer do not all
+    /// reconnect at once.
     pub(super) fn failed(&mut self, now: Instant, random: u64) {
         if self.rest(now).is_some() {
             return;
@@ -36,7 +34,6 @@ impl Backoff {
         self.until = Some(now + half + drawn);
     }
 
-    /// An attempt succeeded, or the peer was heard of.
     pub(super) fn reset(&mut self) {
         *self = Self::default();
     }
@@ -47,7 +44,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn rests_grow_up_to_a_bound_and_end_with_a_success() {
+    async fn delay_grows_to_maximum_and_resets_on_success() {
         let mut now = Instant::now();
         let mut backoff = Backoff::default();
         assert_eq!(backoff.rest(now), None);
@@ -56,9 +53,9 @@ mod tests {
             backoff.failed(now, round.wrapping_mul(0x9E37_79B9_7F4A_7C15));
             let rest = backoff.rest(now).unwrap();
             assert!(rest <= REST_MAX && rest >= REST_MIN / 2, "{rest:?}");
-            assert!(rest >= before / 4, "it grows, but for what is drawn");
+            assert!(rest >= before / 4, "the delay grows, apart from jitter");
             backoff.failed(now, 0);
-            assert_eq!(backoff.rest(now), Some(rest), "failures at one moment count once");
+            assert_eq!(backoff.rest(now), Some(rest), "concurrent failures count once");
             before = rest;
             now += rest;
             assert_eq!(backoff.rest(now), None);

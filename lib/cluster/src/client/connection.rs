@@ -1,4 +1,4 @@
-//! One greeted connection of the calling end. It carries one call at a time and is given up at the first doubt.
+//! One authenticated client connection. It carries one call at a time and is discarded after any error.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +22,10 @@ use crate::seal::Seal;
 use crate::server::{GREETING_PATIENCE, IDLE_PATIENCE};
 use crate::service::Declined;
 
-/// How long a connection may take to come about, whatever the caller's patience: a machine that is off answers nothing.
+/// Applies even if the caller's deadline is later, because a powered-off machine never responds.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(3);
 
-/// What calls go out with.
+/// The local node's id, keys and environment, shared by all outgoing connections.
 #[derive(Debug)]
 pub(super) struct Identity {
     pub node: NodeId,
@@ -34,7 +34,6 @@ pub(super) struct Identity {
     pub entropy: Arc<dyn Entropy>,
 }
 
-/// An open connection.
 #[derive(Debug)]
 pub(super) struct Connection {
     target: Target,
@@ -44,23 +43,24 @@ pub(super) struct Connection {
     requests: Seal,
     answers: Seal,
     used: Instant,
-    /// Under which key it was greeted, and which there were then.
+    /// The key used in the handshake, and the key set that was current at that time.
     under: GreetingKey,
     among: Arc<Keys>,
     keyring: Arc<Keyring>,
 }
 
-/// What came of a call on a connection.
 pub(super) enum Called {
-    /// An answer, and the connection, unless its answer is a stream.
+    /// The response, and the connection if it can be reused. It cannot after a streamed request or response.
     Answered(Answer, Option<Connection>),
-    /// The connection had died while nobody looked; nothing of the call was sent, and here it is again.
+    /// The connection had closed while idle. Nothing was sent, so the call is returned for a retry.
     Unsent(Call),
 }
 
 impl Connection {
-    /// Connects and greets, with one key after the other where there are several: the peer may not have heard of the newest yet. It says so
-    /// by silence, as does one at whose door strangers crowd. Whoever is late, or breaks off, has said nothing of a key.
+    /// Connects and performs the handshake, trying each accepted key in turn because the peer may not have the newest.
+    ///
+    /// A peer that does not know a key closes the connection silently, as does a peer that is overloaded with
+    /// handshakes. A timeout or an I/O error implies nothing about the key, so no further key is tried.
     pub(super) async fn open(
         identity: &Identity,
         target: Target,
@@ -88,17 +88,17 @@ impl Connection {
                 last = Some(error);
             }
             if !Arc::ptr_eq(&keys, &identity.keys.current()) {
-                // This node was told another one meanwhile: what was refused is the past.
+                // The keys were replaced in the meantime, so the rejections are out of date.
                 continue;
             }
             if old > 0 {
                 identity.keys.mark_old(old == keys.accepted.len());
             }
-            return Err(last.expect("a node has a key"));
+            return Err(last.expect("the keyring is never empty"));
         }
     }
 
-    /// The same with one key. The inner error is the greeting's.
+    /// Connects with one key. The inner error is from the handshake.
     async fn open_with(
         identity: &Identity,
         (keys, key): (&Arc<Keys>, &ConnectionKey),
@@ -111,7 +111,7 @@ impl Connection {
         let soon = deadline.min(Instant::now() + CONNECT_PATIENCE);
         let mut stream = timeout_at(soon, identity.network.connect(address))
             .await
-            .map_err(|_| unreachable(&"connecting took too long"))?
+            .map_err(|_| unreachable(&"connection timed out"))?
             .map_err(|error| unreachable(&error))?;
         let expected = match target {
             Target::Node(node) => Some(node),
@@ -130,10 +130,10 @@ impl Connection {
             .handshake::<_, Outbound>(io)
             .await
             .map_err(|error| unreachable(&error))?;
-        // Ends by itself: when the sender is dropped and nothing is under way, or when the stream ends.
+        // The task ends when the stream closes, or when the sender is dropped and no call is in progress.
         tokio::spawn(async move {
             if let Err(error) = connection.await {
-                tracing::debug!(%peer, %class, %error, "a connection ended");
+                tracing::debug!(%peer, %class, %error, "connection closed");
             }
         });
         let (requests, answers) = (Seal::first(session.caller), Seal::first(session.answerer));
@@ -142,18 +142,18 @@ impl Connection {
         Ok(Ok(Self { target, class, peer, sender, requests, answers, used, under, among, keyring }))
     }
 
-    /// Whether it can carry another call, as far as can be known. One under a key that has a successor since is about to be closed by the
-    /// other end.
+    /// Whether the connection appears able to carry another call. If its key has been superseded, the peer is about to
+    /// close it.
     pub(super) fn usable(&self) -> bool {
         let keys = self.keyring.current();
         let lasts = Arc::ptr_eq(&keys, &self.among) || *keys.accepted[0].greeting() == self.under;
         lasts && !self.sender.is_closed() && self.used.elapsed() < IDLE_PATIENCE / 2
     }
 
-    /// Makes a call and waits for its answer. Whoever drops this future drops the connection with it.
+    /// Sends a call and waits for the response. Dropping the future closes the connection.
     pub(super) async fn call(mut self, call: Call, deadline: Instant) -> Result<Called, CallError> {
         let unproven = matches!(call.body, Payload::Unproven(_));
-        assert!(!unproven || self.class == Class::Bulk, "chunks travel in their own class");
+        assert!(!unproven || self.class == Class::Bulk, "chunks must use the bulk class");
         let target = self.target;
         let begun = Instant::now();
         let patience = deadline.saturating_duration_since(begun);
@@ -175,7 +175,7 @@ impl Connection {
         let answered = timeout_at(deadline, self.sender.send_request(request)).await.map_err(|_| late())?;
         let answered = answered.map_err(|error| lost(&Causes(&error)))?;
         if answered.status() != hyper::StatusCode::OK {
-            return Err(lost(&"what answered speaks HTTP and not our protocol"));
+            return Err(lost(&"the peer is an HTTP server but not a Cairn node"));
         }
         let taking = Inbound::take(answered.into_body(), self.answers.take(), None, |_| Ok(()));
         let taken = timeout_at(deadline, taking).await.map_err(|_| late())?.map_err(|error| lost(&error))?;
@@ -185,7 +185,7 @@ impl Connection {
         self.used = Instant::now();
         let answer = Answer { from: self.peer, head: taken.head, body: taken.payload };
         Ok(match answer.body {
-            // The connection lives as long as the stream.
+            // Keep the connection alive until the stream is dropped.
             Payload::Frames(frames) => {
                 let connection = self;
                 let frames = frames.inspect(move |_| _ = &connection).boxed();
@@ -196,7 +196,7 @@ impl Connection {
     }
 }
 
-/// An error with what it came from: hyper's own words say too little.
+/// Displays an error with its sources, since hyper's top-level messages are not specific enough.
 struct Causes<'a>(&'a dyn std::error::Error);
 
 impl std::fmt::Display for Causes<'_> {

@@ -1,4 +1,4 @@
-//! One connection of one's own, so that calls arrive in the order in which they were made, as Raft's entries must.
+//! A dedicated connection that delivers calls in order, as Raft log replication requires.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +12,10 @@ use crate::call::{Answer, Call, CallError, Target};
 use crate::class::Class;
 use crate::outbound::check_lengths;
 
-/// A lane to one peer. Calls wait for each other in the order in which they were made, and each for its answer. After a call
-/// was lost the next one takes a fresh connection, and order is promised again from there on: the lost one may still take
-/// effect later, as [`CallError::may_have_happened`] says.
+/// An ordered channel to one peer. Each call waits for the response to the previous one.
+///
+/// After a connection is lost, the next call opens a new one. Ordering holds only from that point: the lost call may
+/// still take effect later (see [`CallError::may_have_happened`]).
 #[derive(Debug)]
 pub struct Lane {
     pool: Arc<Pool>,
@@ -28,11 +29,11 @@ impl Lane {
         Self { pool, target, class, connection: Mutex::default() }
     }
 
-    /// Calls, after all calls that were made on this lane before.
+    /// Sends the call after all earlier calls on this lane have completed.
     pub async fn call(&self, call: Call, patience: Duration) -> Result<Answer, CallError> {
         check_lengths(&call.head, &call.body)?;
         let deadline = Instant::now() + patience;
-        // Tokio's mutex is fair: whoever asked first goes first.
+        // Tokio's mutex is FIFO, which preserves the order of calls.
         let held = timeout_at(deadline, self.connection.lock()).await;
         let mut held = held.map_err(|_| CallError::Crowded(self.target))?;
         let mut call = call;
@@ -48,7 +49,7 @@ impl Lane {
                 }
                 Called::Unsent(again) if Instant::now() < deadline => call = again,
                 Called::Unsent(_) => {
-                    return Err(CallError::Unreachable(self.target, Arc::from("no connection lasted")));
+                    return Err(CallError::Unreachable(self.target, Arc::from("every connection closed before the request could be sent")));
                 }
             }
         }

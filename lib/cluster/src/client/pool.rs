@@ -1,7 +1,7 @@
-//! The connections of one process to all others.
+//! The pool of connections from this process to its peers.
 //!
-//! Each peer has a bounded number of connections of each class, made when they are needed. A call takes one that is idle,
-//! or makes one, or waits for one; its deadline covers all three.
+//! Each peer has a limited number of connections per class, opened on demand. A call reuses an idle connection, opens a
+//! new one or waits for one; its deadline covers all three cases.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,22 +25,20 @@ use crate::message::Payload;
 use crate::network::{Network, Privacy};
 use crate::outbound::check_lengths;
 
-/// Peers known by address alone. More than a cluster has nodes; one that is not in use makes room for the next.
+/// The most peers that are known only by address. At the limit, an unused entry is evicted.
 const ADDRESSES_MAX: usize = 1024;
 
-/// The pool.
 #[derive(Debug)]
 pub struct Pool {
     identity: Identity,
     peers: Mutex<BTreeMap<Target, Arc<Peer>>>,
 }
 
-/// What is known of one peer.
 #[derive(Debug)]
 struct Peer {
     address: SocketAddr,
     backoff: Mutex<Backoff>,
-    /// Whether it was said that it speaks another version. Once is enough.
+    /// Whether a protocol version mismatch has been logged for this peer.
     told: AtomicBool,
     classes: [Connections; 3],
 }
@@ -49,7 +47,7 @@ struct Peer {
 #[derive(Debug)]
 struct Connections {
     free: Arc<Semaphore>,
-    /// The one used last is taken first, so that those which are too many grow old and go.
+    /// Used in LIFO order, so that surplus connections reach the idle timeout.
     idle: Mutex<Vec<Connection>>,
 }
 
@@ -66,34 +64,32 @@ impl Peer {
 }
 
 impl Pool {
-    /// A pool that knows nobody yet.
     pub fn new(
         node: NodeId,
         keys: impl Into<Arc<Keyring>>,
         network: Arc<dyn Network>,
         entropy: Arc<dyn Entropy>,
     ) -> Arc<Self> {
-        assert_ne!(node, NodeId(0), "0 is nobody's id");
+        assert_ne!(node, NodeId(0), "node id 0 is reserved");
         Arc::new(Self { identity: Identity { node, keys: keys.into(), network, entropy }, peers: Mutex::default() })
     }
 
-    /// Who calls.
     pub fn node(&self) -> NodeId {
         self.identity.node
     }
 
-    /// Whether somebody could read along.
+    /// Whether connections are encrypted.
     pub fn privacy(&self) -> Privacy {
         self.identity.network.privacy()
     }
 
-    /// Until when others believe what this end shows them, where that ends.
+    /// When this node's TLS certificate expires, if known.
     pub fn valid_until(&self) -> Option<WallTime> {
         self.identity.network.valid_until()
     }
 
-    /// Says where a node is. At a new address it begins anew; at the same one only a rest that is under way ends, because
-    /// whoever says this has heard of the node.
+    /// Sets a node's address. A new address discards the node's connections. An unchanged address only resets the
+    /// backoff, since the caller has evidence that the node is alive.
     pub fn set_address(&self, node: NodeId, address: SocketAddr) {
         let mut peers = locked(&self.peers);
         match peers.get(&Target::Node(node)) {
@@ -104,22 +100,21 @@ impl Pool {
         }
     }
 
-    /// Where a node is said to be.
     pub fn address(&self, node: NodeId) -> Option<SocketAddr> {
         locked(&self.peers).get(&Target::Node(node)).map(|peer| peer.address)
     }
 
-    /// Forgets a node that has left. Calls under way finish.
+    /// Removes a node that has left the cluster. Calls in progress are not interrupted.
     pub fn forget(&self, node: NodeId) {
         locked(&self.peers).remove(&Target::Node(node));
     }
 
-    /// A connection of one's own to a node, for calls that must arrive in order.
+    /// Creates a dedicated connection for calls that must arrive in order.
     pub fn lane(self: &Arc<Self>, target: impl Into<Target>, class: Class) -> Lane {
         Lane::new(self.clone(), target.into(), class)
     }
 
-    /// Calls a node. The deadline covers everything: waiting for a connection, making one, the call, the answer.
+    /// Calls a node. The timeout covers waiting for a connection, connecting, the request and the response.
     pub fn call(
         &self,
         target: impl Into<Target>,
@@ -155,7 +150,7 @@ impl Pool {
         let free = free.map_err(|_| CallError::Crowded(target))?.expect("this semaphore is never closed");
         let mut call = call;
         loop {
-            // A statement of its own, so that the lock is given back before anything is waited for.
+            // A separate statement, so that the lock is released before the next await.
             let idle = locked(&connections.idle).pop();
             let connection = match idle {
                 Some(connection) if !connection.usable() => continue,
@@ -164,14 +159,14 @@ impl Pool {
             };
             let called = connection.call(call, deadline).await;
             if called.as_ref().is_err_and(CallError::may_have_happened) {
-                // Those that idle may be as dead as this one, and would each cost a call its patience to find out.
+                // The idle connections may be dead too, and each would cost another call a full timeout.
                 locked(&connections.idle).clear();
             }
             match called? {
                 Called::Answered(answer, connection) => {
                     locked(&connections.idle).extend(connection);
                     return Ok(match answer.body {
-                        // The place in the pool is taken until the stream ends.
+                        // Hold the permit until the stream is dropped.
                         Payload::Frames(frames) => {
                             let frames = frames.inspect(move |_| _ = &free).boxed();
                             Answer { body: Payload::Frames(frames), ..answer }
@@ -181,13 +176,13 @@ impl Pool {
                 }
                 Called::Unsent(again) if Instant::now() < deadline => call = again,
                 Called::Unsent(_) => {
-                    return Err(CallError::Unreachable(target, Arc::from("no connection lasted")));
+                    return Err(CallError::Unreachable(target, Arc::from("every connection closed before the request could be sent")));
                 }
             }
         }
     }
 
-    /// A fresh connection, unless the peer is resting.
+    /// Opens a new connection, unless the peer is in backoff.
     pub(super) async fn connect(
         &self,
         target: Target,
@@ -213,7 +208,7 @@ impl Pool {
         if let Err(CallError::Refused(_, refusal @ Refusal::Version { .. })) = &opened
             && !peer.told.swap(true, Ordering::Relaxed)
         {
-            tracing::warn!(%target, %refusal, "a node cannot be talked to");
+            tracing::warn!(%target, %refusal, "cannot connect to node: incompatible protocol version");
         }
         match &opened {
             Ok(_) => backoff.reset(),

@@ -1,4 +1,4 @@
-//! Moves greetings over a stream. Patience is the caller's affair: both functions are cut off from outside.
+//! Runs the handshake over a stream. The caller is responsible for the timeout.
 
 use std::io;
 
@@ -17,7 +17,7 @@ fn draw(entropy: &dyn Entropy) -> Nonce {
     nonce
 }
 
-/// A stream that ends inside a greeting says the same as one that ends before it.
+/// Treats a stream that ends within a message like one that ends before it.
 async fn take<const N: usize>(stream: &mut BoxStream) -> Result<[u8; N], GreetError> {
     let mut bytes = [0; N];
     match stream.read_exact(&mut bytes).await {
@@ -29,7 +29,7 @@ async fn take<const N: usize>(stream: &mut BoxStream) -> Result<[u8; N], GreetEr
     }
 }
 
-/// The opening end.
+/// Runs the handshake as the initiator.
 pub(crate) async fn greet(
     stream: &mut BoxStream,
     key: &ConnectionKey,
@@ -48,7 +48,7 @@ pub(crate) async fn greet(
     Ok(greeted)
 }
 
-/// The accepting end. A stranger hears nothing; a node that is refused hears why.
+/// Runs the handshake as the responder. Only an authenticated peer receives a reason for a rejection.
 pub(crate) async fn respond(
     stream: &mut BoxStream,
     keys: &Keys,

@@ -1,5 +1,7 @@
-//! Which secrets open connections. Usually one; two while a cluster changes its secret, so that no node is cut off in between. And those that
-//! did once: they are recognised, so that whoever comes with one can be told so, and good for nothing else.
+//! The keys that authenticate connections.
+//!
+//! There is normally one accepted key. During secret rotation there are two, so that no node is disconnected. Retired
+//! keys are kept only to report to a peer that its secret is out of date.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,29 +13,28 @@ use zeroize::{Zeroize, ZeroizeOnDrop};
 
 use super::ConnectionKey;
 
-/// How often a node has to hear that one of its keys is an old one, and nothing of the others, until it believes that those are unknown.
-/// A peer at whose door strangers crowd turns away whoever comes, whatever his key: however few it lets in, so many old keys in a row and
-/// never a new one are no chance.
+/// How many consecutive inconclusive attempts mark this node's keys as outdated. An attempt is inconclusive if the peer
+/// rejects one key as retired and closes silently on the others. An overloaded peer drops handshakes regardless of the
+/// key, but is very unlikely to admit the old key and drop the new one this many times in a row.
 const DOUBTS_MAX: u32 = 16;
 
-/// As much of a key as greetings are tagged with. Who has no more cannot talk to anybody.
+/// The subkey that authenticates handshake messages. It is not sufficient to complete a handshake.
 #[derive(Clone, Zeroize, ZeroizeOnDrop)]
 pub struct GreetingKey(pub(super) [u8; 32]);
 
 impl GreetingKey {
-    /// One that was noted down.
     pub fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
 
-    /// The bytes, to be noted down.
+    /// Returns the key material so that it can be persisted.
     pub fn expose(&self) -> &[u8; 32] {
         &self.0
     }
 }
 
 impl PartialEq for GreetingKey {
-    /// Takes the same time wherever the two differ.
+    /// Compares in constant time.
     fn eq(&self, other: &Self) -> bool {
         blake3::Hash::from_bytes(self.0) == blake3::Hash::from_bytes(other.0)
     }
@@ -43,39 +44,36 @@ impl Eq for GreetingKey {}
 
 impl fmt::Debug for GreetingKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("GreetingKey(..)")
+        f.write_str("HandshakeKey(..)")
     }
 }
 
-/// What is accepted at one moment.
 #[derive(Debug, Clone)]
 pub struct Keys {
-    /// The newest first: it is tried first.
+    /// Newest first, which is the order in which they are tried.
     pub accepted: Vec<ConnectionKey>,
-    /// Those that are not accepted any more.
     pub retired: Vec<GreetingKey>,
 }
 
-/// The keys of a process, for both its ends.
+/// The current keys of a process, shared by its client and its server.
 #[derive(Debug)]
 pub struct Keyring {
     keys: follow::Sender<Arc<Keys>>,
     outdated: CancellationToken,
-    /// How often some of several keys were called old since any was accepted.
+    /// Inconclusive attempts since a key was last accepted; see `INCONCLUSIVE_ATTEMPTS_MAX`.
     doubts: AtomicU32,
 }
 
 impl Keyring {
-    /// Begins with these.
     pub fn new(keys: Keys) -> Arc<Self> {
-        assert!(!keys.accepted.is_empty(), "a node without a key is nobody");
+        assert!(!keys.accepted.is_empty(), "at least one key must be accepted");
         let keys = follow::Sender::new(Arc::new(keys));
         Arc::new(Self { keys, outdated: CancellationToken::new(), doubts: AtomicU32::new(0) })
     }
 
-    /// From now on these. Connections under a key that is not among them end, once they have answered.
+    /// Replaces the keys. Connections that use a removed key close after their current response.
     pub fn replace(&self, keys: Keys) {
-        assert!(!keys.accepted.is_empty(), "a node without a key is nobody");
+        assert!(!keys.accepted.is_empty(), "at least one key must be accepted");
         self.keys.replace(Arc::new(keys));
         self.mark_accepted();
     }
@@ -84,27 +82,27 @@ impl Keyring {
         self.keys.borrow().clone()
     }
 
-    /// Waits until a key is not accepted any more.
+    /// Waits until `key` is no longer accepted.
     pub(crate) async fn given_up(&self, key: &GreetingKey) {
         let mut keys = self.keys.subscribe();
-        // The sender is ours: the channel ends with this keyring.
+        // `self` owns the sender, so the channel cannot close.
         let waited = keys.wait_for(|keys| !keys.accepted.iter().any(|accepted| accepted.greeting == *key)).await;
-        waited.map(drop).expect("the keyring is there while it is waited for");
+        waited.map(drop).expect("the keyring outlives this wait");
     }
 
-    /// A node of the cluster has accepted one of our keys.
+    /// Records that a peer accepted one of the keys.
     pub(crate) fn mark_accepted(&self) {
         self.doubts.store(0, Ordering::Relaxed);
     }
 
-    /// A node of the cluster has called keys of ours old: all of them, or some, and was silent when it was shown the others.
+    /// Records that a peer rejected keys as retired. Unless `all` is set, it closed silently on the remaining keys.
     pub(crate) fn mark_old(&self, all: bool) {
         if all || self.doubts.fetch_add(1, Ordering::Relaxed) + 1 >= DOUBTS_MAX {
             self.outdated.cancel();
         }
     }
 
-    /// Ends when the cluster has changed its secret without this process.
+    /// Completes when this process finds that it has missed a secret rotation.
     pub async fn outdated(&self) {
         self.outdated.cancelled().await;
     }

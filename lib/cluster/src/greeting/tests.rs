@@ -1,4 +1,4 @@
-//! Greetings prove the secret both ways, and nothing else does.
+//! Tests of mutual authentication in the handshake.
 
 use cairn_core::Entropy as _;
 use cairn_core::entropy::SeededEntropy;
@@ -35,13 +35,13 @@ fn welcomed(on_hello: Result<OnHello, GreetError>) -> Answerer {
 
 fn refused(on_hello: Result<OnHello, GreetError>, caller: Caller) -> GreetError {
     match on_hello.unwrap() {
-        OnHello::Welcome(_) => panic!("it was welcomed"),
+        OnHello::Welcome(_) => panic!("the hello was accepted"),
         OnHello::Refuse(bytes, _) => caller.on_answer(&key(1, 1), &bytes).unwrap_err(),
     }
 }
 
 #[test]
-fn two_nodes_with_the_secret_agree_on_keys() {
+fn nodes_with_same_secret_derive_same_keys() {
     for expected in [Some(B), None] {
         let caller = caller(expected, WIRE_VERSION);
         let answerer = welcomed(hear(B, 2, caller.hello()));
@@ -55,7 +55,7 @@ fn two_nodes_with_the_secret_agree_on_keys() {
 }
 
 #[test]
-fn another_secret_or_cluster_hears_nothing() {
+fn different_secret_or_cluster_gets_no_reply() {
     for other in [key(2, 1), key(1, 2)] {
         let caller = Caller::new(&other, A, None, Class::Raft, WIRE_VERSION, nonce(1));
         assert!(matches!(hear(B, 2, caller.hello()), Err(GreetError::Stranger(_))));
@@ -66,7 +66,7 @@ fn another_secret_or_cluster_hears_nothing() {
 }
 
 #[test]
-fn no_byte_of_a_greeting_can_be_changed() {
+fn any_modified_byte_fails_authentication() {
     let hello = *caller(Some(B), WIRE_VERSION).hello();
     let welcome = *welcomed(hear(B, 2, &hello)).welcome();
     for at in 0..GREETING_BYTES {
@@ -80,22 +80,22 @@ fn no_byte_of_a_greeting_can_be_changed() {
 }
 
 #[test]
-fn an_old_connection_played_back_proves_nothing() {
+fn replayed_handshake_is_rejected() {
     let first = caller(Some(B), WIRE_VERSION);
     let hello = *first.hello();
     let answerer = welcomed(hear(B, 2, &hello));
     let welcome = *answerer.welcome();
     let (_, proof) = first.on_answer(&key(1, 1), &welcome).unwrap();
     answerer.on_proof(&proof).unwrap();
-    // The same hello gets a welcome with another nonce, for which the old proof is none.
+    // A replayed hello gets a new nonce, which invalidates the old proof.
     assert!(welcomed(hear(B, 3, &hello)).on_proof(&proof).is_err());
-    // The old welcome does not answer a new hello.
+    // The old welcome is not valid for a new hello.
     let again = Caller::new(&key(1, 1), A, Some(B), Class::Raft, WIRE_VERSION, nonce(9));
     assert!(matches!(again.on_answer(&key(1, 1), &welcome), Err(GreetError::Stranger(_))));
 }
 
 #[test]
-fn a_greeting_played_back_to_its_sender_is_none() {
+fn reflected_handshake_is_rejected() {
     for expected in [Some(B), None] {
         let caller = caller(expected, WIRE_VERSION);
         let hello = *caller.hello();
@@ -106,14 +106,14 @@ fn a_greeting_played_back_to_its_sender_is_none() {
         ));
     }
     let welcome = *welcomed(hear(B, 2, caller(None, WIRE_VERSION).hello())).welcome();
-    assert!(matches!(hear(A, 3, &welcome), Err(GreetError::Stranger(_))), "a welcome is no hello");
+    assert!(matches!(hear(A, 3, &welcome), Err(GreetError::Stranger(_))), "a welcome must not be accepted as a hello");
 }
 
 #[test]
-fn refusals_say_why_to_those_who_may_know() {
+fn authenticated_peer_receives_rejection_reason() {
     let newer = caller(Some(B), WIRE_VERSION + 1);
     let error = refused(hear(B, 2, newer.hello()), newer);
-    let version = Refusal::Version { answerer: WIRE_VERSION, caller: WIRE_VERSION + 1 };
+    let version = Refusal::Version { responder: WIRE_VERSION, caller: WIRE_VERSION + 1 };
     assert!(matches!(error, GreetError::Refused { from: B, refusal } if refusal == version), "{error}");
     let said = error.to_string();
     assert!(

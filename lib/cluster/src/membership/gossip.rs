@@ -1,7 +1,8 @@
-//! Membership by gossip: chitchat spreads heartbeats and profiles, the [roster](super::roster) judges them.
+//! Membership by gossip. chitchat spreads heartbeats and node info, and the [failure detector](super::failure_detector)
+//! evaluates them.
 //!
-//! chitchat's messages travel as calls over authenticated connections (`gossip/transport.rs`). Its own failure detector
-//! only chooses whom it talks to. It draws peers with a generator of its own, so simulations take
+//! chitchat's messages are sent as RPCs over authenticated connections (`gossip/transport.rs`). Its own failure
+//! detector is used only to select gossip peers. It has its own random number generator, so simulations use
 //! [`heartbeats`](super::heartbeats) instead.
 
 mod transport;
@@ -21,39 +22,35 @@ use crate::client::pool::Pool;
 use transport::PoolTransport;
 pub use transport::{GossipService, Inbox};
 
-/// Under this key a node tells its profile, as hexadecimal of its encoding: chitchat's values are text.
+/// The chitchat key for a node's info. The value is hex-encoded because chitchat stores text.
 const PROFILE_KEY: &str = "profile";
 
-/// Gossip could not begin. The reason is chitchat's, in words; the process cannot be a member.
+/// Gossip failed to start, so the process cannot join the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum GossipError {
-    /// The profile is too long.
     #[error(transparent)]
     Profile(#[from] ProfileTooLong),
-    /// chitchat did not start.
-    #[error("gossip did not begin: {0}")]
+    #[error("cannot start gossip: {0}")]
     Start(String),
 }
 
-/// How gossip is run.
 #[derive(Debug, Clone)]
 pub struct GossipOptions {
-    /// The cluster. Its connections already belong to it alone; chitchat asks once more.
+    /// Required by chitchat, although connections are already restricted to one cluster.
     pub cluster: ClusterId,
-    /// Which start of this node: greater at each, or others will not believe that it lives again. Not a time: a clock
-    /// that was set back would make a node that nobody believes in.
+    /// Must increase at each start, or peers will ignore the restarted node. It is a counter rather than a timestamp
+    /// because the wall clock may be set back.
     pub generation: u64,
-    /// Where others reach our listener. Stands in the profile too.
+    /// The advertised address of the listener, as in `info`.
     pub address: SocketAddr,
-    /// Where anybody of the cluster may be. One that answers is enough.
+    /// Addresses of other nodes. One reachable seed is sufficient.
     pub seeds: Vec<SocketAddr>,
-    /// When silence means what; also how often to gossip.
+    /// Also determines the gossip interval.
     pub detection: Detection,
-    /// What to say of ourselves.
     pub profile: Profile,
 }
 
-/// Membership by gossip. Ends when it is dropped; [`Self::stop`] waits for the end.
+/// Gossip stops when this is dropped. [`Self::stop`] also waits for it to finish.
 pub struct GossipMembership {
     node: NodeId,
     members: follow::Receiver<Arc<Members>>,
@@ -69,7 +66,7 @@ impl fmt::Debug for GossipMembership {
 }
 
 impl GossipMembership {
-    /// Begins. The [`GossipService`] that `inbox` belongs to must stand behind the listener at `options.address`.
+    /// The [`GossipService`] that feeds `inbox` must be registered with the listener at `options.address`.
     pub async fn start(
         options: GossipOptions,
         pool: Arc<Pool>,
@@ -108,11 +105,10 @@ impl GossipMembership {
         Ok(Self { node, members, profile, stopping, watching })
     }
 
-    /// Says nothing more and hears nothing more.
     pub async fn stop(mut self) {
         self.stopping.cancel();
         if let Err(error) = (&mut self.watching).await {
-            tracing::error!(%error, "the task that watches the members failed");
+            tracing::error!(%error, "membership task failed");
         }
     }
 }
@@ -151,14 +147,14 @@ fn encoded(profile: &Profile) -> Result<String, ProfileTooLong> {
 fn decoded(text: &str) -> Option<Profile> {
     let digit = |byte: u8| char::from(byte).to_digit(16).map(|digit| digit as u8);
     let pair = |pair: &[u8]| Some(digit(pair[0])? << 4 | digit(pair[1])?);
-    if !text.len().is_multiple_of(2) || text.len() > 2 * super::PROFILE_BYTES_MAX {
+    if !text.len().is_multiple_of(2) || text.len() > 2 * super::NODE_INFO_BYTES_MAX {
         return None;
     }
     let bytes: Option<Vec<u8>> = text.as_bytes().chunks_exact(2).map(pair).collect();
     Profile::decode(&bytes?)
 }
 
-/// Looks at what chitchat knows, a few times for each heartbeat, and judges it.
+/// Feeds chitchat's state to the failure detector, several times per heartbeat interval.
 struct Watcher {
     chitchat: ChitchatHandle,
     roster: Roster,
@@ -177,19 +173,19 @@ impl Watcher {
             self.look(&mut chitchat);
         }
         if let Err(error) = self.chitchat.shutdown().await {
-            tracing::debug!(%error, "gossip had ended before it was stopped");
+            tracing::debug!(%error, "gossip had already stopped");
         }
     }
 
     fn look(&mut self, chitchat: &mut Chitchat) {
         if self.announced.has_changed() {
             let profile = encoded(&self.announced.borrow_and_update());
-            chitchat.self_node_state().set(PROFILE_KEY, profile.expect("its length was checked when it was announced"));
+            chitchat.self_node_state().set(PROFILE_KEY, profile.expect("the length was checked by announce"));
         }
         let now = self.clock.elapsed();
         for (id, state) in chitchat.node_states() {
             let Ok(node) = id.node_id.parse() else {
-                tracing::warn!(id = &*id.node_id, "gossip of something that is no node");
+                tracing::warn!(id = &*id.node_id, "ignoring gossip about an invalid node id");
                 continue;
             };
             let profile = state.get(PROFILE_KEY).and_then(decoded);
@@ -206,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn profiles_travel_as_text() {
+    fn node_info_round_trips_as_hex() {
         let profile = Profile::at("127.0.0.1:1".parse().unwrap());
         let text = encoded(&profile).unwrap();
         assert_eq!(decoded(&text), Some(profile));

@@ -1,8 +1,8 @@
-//! Membership by heartbeats from each node to each: the twin of [`gossip`](super::gossip) for simulations.
+//! Membership by all-to-all heartbeats, the deterministic replacement for [`gossip`](super::gossip) in simulations.
 //!
-//! It runs over the same connections and the same [roster](super::roster), and draws nothing: under a simulated clock and
-//! network a seed decides everything. Each answer tells whom the other knows, so one seed is enough to find all. It costs
-//! as many messages as there are pairs of nodes, which is why a large cluster gossips.
+//! It uses the same connections and [failure detector](super::failure_detector), but no randomness. Each heartbeat
+//! lists the nodes known to its sender, so one seed address is enough to discover all of them. The number of messages
+//! is quadratic in the cluster size, which is why production uses gossip.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,13 +23,12 @@ use crate::class::Class;
 use crate::client::pool::Pool;
 use crate::service::{Declined, Failure, Method, Reply, Request, Service, ServiceId};
 
-/// A heartbeat; the answer is one too.
+/// Both the request and the response are heartbeats.
 const HEARTBEAT: Method = Method(2);
 
-/// Nodes that one heartbeat tells of.
+/// The most other nodes listed in one heartbeat.
 const TOLD_MAX: usize = 256;
 
-/// What each end says.
 #[derive(Debug, Encode, Decode)]
 struct Beat {
     #[n(0)]
@@ -38,7 +37,7 @@ struct Beat {
     number: u64,
     #[n(2)]
     profile: Profile,
-    /// Where others are, in the words of their profiles.
+    /// Other nodes known to the sender.
     #[n(3)]
     others: Vec<Other>,
 }
@@ -53,22 +52,18 @@ struct Other {
     profile: Profile,
 }
 
-/// How heartbeats are run.
 #[derive(Debug, Clone)]
 pub struct HeartbeatOptions {
-    /// This node.
     pub node: NodeId,
-    /// Which start of it: greater at each.
+    /// Must increase at each start.
     pub generation: u64,
-    /// Where anybody of the cluster may be.
+    /// Addresses of other nodes.
     pub seeds: Vec<SocketAddr>,
-    /// When silence means what; also how often to beat.
+    /// Also determines the heartbeat interval.
     pub detection: Detection,
-    /// What to say of ourselves.
     pub profile: Profile,
 }
 
-/// What the service and the beating task share.
 struct Shared {
     node: NodeId,
     generation: u64,
@@ -83,7 +78,7 @@ struct State {
     profile: Profile,
 }
 
-/// Takes heartbeats from others. Stands behind the listener under [`ServiceId::MEMBERSHIP`].
+/// Receives heartbeats. Register it under [`ServiceId::MEMBERSHIP`].
 pub struct HeartbeatService(Arc<Shared>);
 
 impl fmt::Debug for HeartbeatService {
@@ -97,7 +92,6 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The next heartbeat, for anybody.
     fn beat(&self) -> Vec<u8> {
         let mut state = self.state();
         state.number += 1;
@@ -121,7 +115,7 @@ impl Shared {
         let mut state = self.state();
         state.roster.heard(from, beat.generation, beat.number, Some(beat.profile), now);
         for other in beat.others.into_iter().take(TOLD_MAX) {
-            // Told by another: it makes a node known, and never alive.
+            // Second-hand information adds a node to the list but never marks it alive.
             if !state.roster.members().0.contains_key(&other.node) {
                 state.roster.heard(other.node, other.generation, 0, Some(other.profile), now);
             }
@@ -150,7 +144,7 @@ impl Service for HeartbeatService {
     }
 }
 
-/// Membership by heartbeats. Ends when it is dropped.
+/// Heartbeats stop when this is dropped.
 pub struct HeartbeatMembership {
     shared: Arc<Shared>,
     stopping: CancellationToken,
@@ -162,7 +156,7 @@ impl fmt::Debug for HeartbeatMembership {
     }
 }
 
-/// Everything before the listener exists.
+/// A [`HeartbeatMembership`] that has not been started yet.
 #[derive(Debug)]
 pub struct Heartbeats {
     options: HeartbeatOptions,
@@ -170,7 +164,7 @@ pub struct Heartbeats {
 }
 
 impl Heartbeats {
-    /// The service is made first, because the listener needs it.
+    /// Construction is separate from [`Self::start`] because the listener needs the service first.
     pub fn new(options: HeartbeatOptions, clock: Arc<dyn Clock>) -> Result<Self, ProfileTooLong> {
         options.profile.encode()?;
         let roster = Roster::new(options.node, options.detection);
@@ -180,12 +174,10 @@ impl Heartbeats {
         Ok(Self { options, service: Arc::new(HeartbeatService(Arc::new(shared))) })
     }
 
-    /// What stands behind the listener.
     pub fn service(&self) -> Arc<HeartbeatService> {
         self.service.clone()
     }
 
-    /// Begins to beat.
     pub fn start(self, pool: Arc<Pool>) -> HeartbeatMembership {
         let shared = self.service.0.clone();
         let stopping = CancellationToken::new();
@@ -196,7 +188,7 @@ impl Heartbeats {
     }
 }
 
-/// Each interval: one heartbeat to each node that is known, and to each seed that is none of them.
+/// At each interval, sends a heartbeat to every known node and to every seed address that belongs to none of them.
 async fn beat(shared: Arc<Shared>, pool: Arc<Pool>, seeds: Vec<SocketAddr>, every: Duration) {
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -217,11 +209,11 @@ async fn beat(shared: Arc<Shared>, pool: Arc<Pool>, seeds: Vec<SocketAddr>, ever
                     match pool.call(Target::At(address), Class::Control, call, every).await {
                         Ok(answer) if node.is_none_or(|node| node == answer.from) => {
                             if let Err(error) = shared.heard(answer.from, &answer.head) {
-                                tracing::warn!(from = %answer.from, %error, "a heartbeat that makes no sense");
+                                tracing::warn!(from = %answer.from, %error, "received a malformed heartbeat");
                             }
                         }
-                        Ok(answer) => tracing::debug!(%address, found = %answer.from, "another node lives there now"),
-                        Err(error) => tracing::debug!(%address, %error, "a heartbeat did not arrive"),
+                        Ok(answer) => tracing::debug!(%address, found = %answer.from, "the address now belongs to a different node"),
+                        Err(error) => tracing::debug!(%address, %error, "failed to send heartbeat"),
                     }
                 }
             })

@@ -1,13 +1,12 @@
-//! From heartbeats to standings. Pure: told what was heard and what time it is, by elapsed time only.
+//! A phi accrual failure detector. It does no I/O: the caller supplies heartbeats and the monotonic time.
 //!
 //! ```text
-//! first heard of --> Suspect --heartbeat grows--> Alive --silence of phi mean intervals--> Suspect --grace--> Dead
-//!                                                   ^---------------heartbeat grows-----------+---------------+
+//! discovered --> Suspect --new heartbeat--> Alive --none for phi mean intervals--> Suspect --grace--> Dead
+//!                                             ^---------------new heartbeat-----------+----------------+
 //! ```
 //!
-//! Silence is measured against how often the node is heard of when all is well (phi accrual, with silence over mean
-//! interval as phi). The mean is kept within bounds, so that suspicion comes neither from one late message nor an hour
-//! after the last one.
+//! Phi is the time since the last heartbeat divided by the mean heartbeat interval. The mean is clamped, so that one
+//! late message does not make a node suspect and detection never takes arbitrarily long.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -16,63 +15,62 @@ use cairn_core::{Elapsed, NodeId};
 
 use super::{Member, Members, Profile, Standing};
 
-/// Intervals that are remembered of each node.
+/// The number of heartbeat intervals retained per node.
 const SAMPLES_MAX: usize = 100;
 
-/// How much the expected interval weighs against those that were seen.
+/// The weight of the configured interval in the mean, in samples.
 const PRIOR_WEIGHT: u32 = 5;
 
-/// A mean interval counts at most so many times the expected one.
+/// The mean is capped at this multiple of the configured interval.
 const MEAN_FACTOR_MAX: u32 = 2;
 
-/// Nodes that are remembered. More than any cluster has; a node beyond it is not known, which is said in the log.
+/// Bounds memory use. Further nodes are ignored with a warning.
 const NODES_MAX: usize = 4096;
 
-/// When silence means what.
+/// The parameters of the failure detector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Detection {
-    /// How often a living node is heard of.
+    /// The expected time between heartbeats.
     pub interval: Duration,
-    /// After a silence of so many mean intervals a node is suspect.
+    /// A node becomes suspect after this many mean intervals without a heartbeat.
     pub phi: u32,
-    /// After so long a suspect node is dead.
+    /// A suspect node is declared dead after this long.
     pub grace: Duration,
-    /// After so long a dead node is forgotten.
+    /// A dead node is removed from the list after this long.
     pub forget: Duration,
 }
 
 impl Detection {
-    /// Suspicion after 8 silent intervals, as phi accrual is mostly run.
+    /// Uses the customary phi threshold of 8.
     pub const fn new(interval: Duration, grace: Duration) -> Self {
         Self { interval, phi: 8, grace, forget: Duration::from_secs(24 * 60 * 60) }
     }
 
-    /// The longest silence of a node that is not suspect, whatever was seen of it before.
+    /// The longest time without a heartbeat before a node becomes suspect, regardless of its history.
     pub fn silence_max(&self) -> Duration {
         self.interval * MEAN_FACTOR_MAX * self.phi
     }
 
-    /// How long between two ticks this node may have been away itself: stopped, or without a processor. What it did not
-    /// hear meanwhile says nothing about the others.
+    /// A longer gap between ticks means that this process was paused. Heartbeats missed during a pause are not held
+    /// against other nodes.
     fn own_silence_max(&self) -> Duration {
         self.interval * 2
     }
 }
 
-/// One node.
 #[derive(Debug)]
 struct Peer {
     generation: u64,
     heartbeat: u64,
     heard: Elapsed,
-    /// Intervals between growing heartbeats.
+    /// Recent intervals between heartbeats.
     samples: VecDeque<Duration>,
     standing: Standing,
     since: Elapsed,
     profile: Option<Profile>,
 }
 
-/// All nodes but this one.
+/// Tracks the liveness of all other nodes.
 #[derive(Debug)]
 pub struct Roster {
     me: NodeId,
@@ -83,13 +81,12 @@ pub struct Roster {
 }
 
 impl Roster {
-    /// Knows nobody.
     pub fn new(me: NodeId, detection: Detection) -> Self {
         Self { me, detection, peers: BTreeMap::new(), ticked: None, changed: false }
     }
 
-    /// A heartbeat was heard of, at first or any other hand. Only one that is greater than all before, in a generation
-    /// that is not older, shows that the node lives: everything else may have been on its way for long.
+    /// Records a heartbeat, received directly or relayed. It is evidence of liveness only if its generation and number
+    /// are higher than any seen before; otherwise it may be an old message.
     pub fn heard(&mut self, node: NodeId, generation: u64, heartbeat: u64, profile: Option<Profile>, now: Elapsed) {
         if node == self.me {
             return;
@@ -97,10 +94,10 @@ impl Roster {
         let known = self.peers.len();
         let Some(peer) = self.peers.get_mut(&node) else {
             if known >= NODES_MAX {
-                tracing::warn!(%node, "more nodes than can be remembered");
+                tracing::warn!(%node, "ignoring node: the membership list is full");
                 return;
             }
-            // Who tells of it may be telling of the past: suspect, until it is heard of once more.
+            // The first heartbeat may be old, so the node is suspect until a newer one arrives.
             let peer = Peer {
                 generation,
                 heartbeat,
@@ -119,7 +116,7 @@ impl Roster {
         }
         let silence = now.since(peer.heard);
         if generation > peer.generation {
-            // Another process: how often the one before was heard of says nothing.
+            // The node restarted, so the old intervals no longer apply.
             peer.samples.clear();
             self.changed = true;
         } else if silence <= self.detection.silence_max() {
@@ -139,11 +136,11 @@ impl Roster {
         }
     }
 
-    /// Time has passed. The new list, if anything in it is new.
+    /// Advances time. Returns the member list if it has changed.
     pub fn tick(&mut self, now: Elapsed) -> Option<Members> {
         let away = self.ticked.replace(now).map_or(Duration::ZERO, |ticked| now.since(ticked));
         if away > self.detection.own_silence_max() {
-            tracing::debug!(?away, "this node was away; it does not hold that against the others");
+            tracing::debug!(?away, "this node was paused; extending the heartbeat deadlines of other nodes");
             for peer in self.peers.values_mut() {
                 peer.heard = Elapsed(peer.heard.0 + away).min(now);
                 if peer.standing == Standing::Suspect {
@@ -167,7 +164,6 @@ impl Roster {
         std::mem::take(&mut self.changed).then(|| self.members())
     }
 
-    /// The list as it is.
     pub fn members(&self) -> Members {
         let member = |(&node, peer): (&NodeId, &Peer)| {
             let Peer { generation, standing, since, .. } = *peer;
@@ -178,7 +174,7 @@ impl Roster {
 }
 
 impl Peer {
-    /// Phi mean intervals, the mean between the expected interval and twice that.
+    /// Phi times the mean interval, with the mean clamped to between one and two configured intervals.
     fn silence_allowed(&self, detection: &Detection) -> Duration {
         let count = self.samples.len() as u32 + PRIOR_WEIGHT;
         let sum: Duration = self.samples.iter().sum::<Duration>() + detection.interval * PRIOR_WEIGHT;
@@ -217,7 +213,7 @@ mod tests {
             self.roster.heard(NODE, 1, self.beat, None, at(self.now_ms));
         }
 
-        /// Ticks every half interval.
+        /// Advances time, ticking every half interval.
         fn pass(&mut self, ms: u64) -> Standing {
             let until = self.now_ms + ms;
             while self.now_ms < until {
@@ -233,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_node_is_suspect_within_bounds_and_dead_after_the_grace_time() {
+    fn silent_node_becomes_suspect_then_dead() {
         let mut world = World::new();
         (0..50).for_each(|_| {
             world.beat();
@@ -241,19 +237,19 @@ mod tests {
         });
         assert_eq!(world.standing(), Standing::Alive);
         assert_eq!(world.pass(6500), Standing::Alive, "less than eight intervals of silence");
-        assert_eq!(world.pass(1500), Standing::Suspect, "more than that");
+        assert_eq!(world.pass(1500), Standing::Suspect, "more than eight intervals of silence");
         let since = world.roster.members().0[&NODE].since;
         assert_eq!(world.pass(59_000), Standing::Suspect);
         assert_eq!(world.roster.members().0[&NODE].since, since);
         assert_eq!(world.pass(2000), Standing::Dead);
         world.beat();
-        assert_eq!(world.standing(), Standing::Alive, "a node that comes back is back at once");
+        assert_eq!(world.standing(), Standing::Alive, "one heartbeat revives a dead node");
         assert_eq!(world.roster.members().0[&NODE].since, at(world.now_ms));
     }
 
     proptest! {
         #[test]
-        fn whatever_was_heard_before_silence_has_its_bounds(beats in proptest::collection::vec(0u64..30_000, 0..60)) {
+        fn detection_time_is_bounded_for_any_history(beats in proptest::collection::vec(0u64..30_000, 0..60)) {
             let mut world = World::new();
             world.beat();
             for gap in beats {
@@ -267,22 +263,22 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_only_told_of_is_never_alive() {
+    fn repeated_heartbeat_does_not_mark_node_alive() {
         let mut world = World::new();
         world.beat();
         for _ in 0..200 {
             world.roster.heard(NODE, 1, 1, None, at(world.now_ms));
-            assert_ne!(world.pass(500), Standing::Alive, "an old heartbeat told again and again");
+            assert_ne!(world.pass(500), Standing::Alive, "the heartbeat is a duplicate");
         }
         assert_eq!(world.standing(), Standing::Dead);
     }
 
     #[test]
-    fn an_older_process_does_not_speak_for_a_newer_one() {
+    fn older_generation_is_ignored() {
         let mut world = World::new();
         world.roster.heard(NODE, 5, 10, None, at(0));
         world.roster.heard(NODE, 6, 1, None, at(10));
-        assert_eq!(world.standing(), Standing::Alive, "a new start is a sign of life");
+        assert_eq!(world.standing(), Standing::Alive, "a new generation counts as a heartbeat");
         world.now_ms = 10;
         world.pass(20_000);
         assert_eq!(world.standing(), Standing::Suspect);
@@ -292,24 +288,24 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_away_itself_accuses_nobody() {
+    fn local_pause_does_not_make_peers_suspect() {
         let mut world = World::new();
         (0..20).for_each(|_| {
             world.beat();
             world.pass(1000);
         });
-        // Stopped for an hour, then one tick before anything could be heard.
+        // Pause for an hour, then tick before any heartbeat arrives.
         world.now_ms += 3_600_000;
         assert_eq!(world.roster.tick(at(world.now_ms)), None);
         assert_eq!(world.standing(), Standing::Alive);
-        assert_eq!(world.pass(20_000), Standing::Suspect, "but silence after that counts");
+        assert_eq!(world.pass(20_000), Standing::Suspect, "silence after the pause counts");
         world.now_ms += 3_600_000;
         world.roster.tick(at(world.now_ms));
-        assert_eq!(world.standing(), Standing::Suspect, "the grace time is not over either");
+        assert_eq!(world.standing(), Standing::Suspect, "the pause does not count toward the grace period");
     }
 
     #[test]
-    fn a_dead_node_is_forgotten_in_the_end_and_changes_are_told_once() {
+    fn changes_are_reported_once_and_dead_node_is_removed() {
         let mut world = World::new();
         world.beat();
         assert!(world.roster.tick(at(1)).is_some());
@@ -322,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn profiles_are_kept_and_replaced() {
+    fn node_info_is_retained_until_replaced() {
         let mut world = World::new();
         let profile = |port| Some(Profile::at(std::net::SocketAddr::from(([10, 0, 0, 1], port))));
         world.roster.heard(NODE, 1, 1, profile(1), at(0));
@@ -332,6 +328,6 @@ mod tests {
         world.roster.heard(NODE, 1, 3, profile(2), at(2));
         assert_eq!(world.roster.tick(at(2)).unwrap().0[&NODE].profile, profile(2));
         world.roster.heard(NodeId(1), 9, 9, None, at(2));
-        assert_eq!(world.roster.members().0.len(), 1, "a node is not in its own list");
+        assert_eq!(world.roster.members().0.len(), 1, "the local node is not listed");
     }
 }

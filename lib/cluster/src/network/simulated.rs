@@ -1,7 +1,7 @@
-//! A network in memory that delays, cuts, partitions and corrupts, from a seed. For tests and simulations.
+//! An in-memory network for tests that injects delays, resets, partitions and corruption from a seed.
 //!
-//! It knows machines by their IP addresses; each takes part through an [endpoint](SimulatedNetwork::endpoint) of its own.
-//! Time is tokio's, so a paused clock makes it deterministic.
+//! Each machine is identified by its IP address and has its own [endpoint](SimulatedNetwork::endpoint). Delays use
+//! tokio's clock, so the network is deterministic when that clock is paused.
 
 mod link;
 
@@ -22,19 +22,19 @@ use tokio::time::sleep;
 use super::{Acceptor, BoxStream, Network};
 use link::{End, Link};
 
-/// Streams that wait to be accepted at one address; more are refused, as a machine does.
+/// The listen backlog. Further connections are refused.
 const BACKLOG_MAX: usize = 128;
 
-/// What goes wrong, and how often. The default: nothing.
+/// The faults to inject. The default is none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Faults {
-    /// How long each write travels.
+    /// The latency of each write.
     pub delay: RangeInclusive<Duration>,
-    /// One in so many streams breaks in its middle; 0: none.
+    /// One in this many streams is reset partway; 0 disables resets.
     pub cut_one_in: u64,
-    /// Before how many bytes, in each direction, it breaks at the latest.
+    /// Such a stream is reset within this many bytes in either direction.
     pub cut_bytes_max: u64,
-    /// One in so many writes arrives with a flipped bit; 0: none.
+    /// One in this many writes has a bit flipped; 0 disables corruption.
     pub flip_one_in: u64,
 }
 
@@ -44,7 +44,6 @@ impl Default for Faults {
     }
 }
 
-/// The network.
 #[derive(Debug, Clone)]
 pub struct SimulatedNetwork(Arc<World>);
 
@@ -54,7 +53,7 @@ type Arrival = (BoxStream, SocketAddr);
 struct World {
     entropy: Arc<SeededEntropy>,
     state: Mutex<State>,
-    /// Told when somebody can reach somebody again.
+    /// Notified when partitions are removed.
     healed: Notify,
 }
 
@@ -62,7 +61,7 @@ struct World {
 struct State {
     faults: Faults,
     listeners: BTreeMap<SocketAddr, mpsc::Sender<Arrival>>,
-    /// Who cannot send to whom.
+    /// Blocked (source, destination) pairs.
     blocked: BTreeSet<(IpAddr, IpAddr)>,
     links: Vec<Weak<Link>>,
     next_port: u16,
@@ -92,7 +91,7 @@ impl World {
 }
 
 impl SimulatedNetwork {
-    /// A network on which nothing goes wrong yet.
+    /// Creates a network without faults.
     pub fn new(seed: u64) -> Self {
         let state = State {
             faults: Faults::default(),
@@ -104,42 +103,41 @@ impl SimulatedNetwork {
         Self(Arc::new(World { entropy: SeededEntropy::new(seed), state: Mutex::new(state), healed: Notify::new() }))
     }
 
-    /// The network as one machine sees it.
+    /// The network interface of one machine.
     pub fn endpoint(&self, machine: IpAddr) -> Arc<dyn Network> {
         Arc::new(Endpoint { world: self.0.clone(), machine })
     }
 
-    /// From now on these faults. Streams that are open keep the cut that was drawn for them.
+    /// Changes the faults. Resets already scheduled for open streams remain.
     pub fn set_faults(&self, faults: Faults) {
         self.0.state().faults = faults;
     }
 
-    /// From now on nothing that `from` sends reaches `to`; what is on its way waits, as it does where packets are sent
-    /// again and again.
+    /// Blocks traffic from `from` to `to`. Data in flight is delayed rather than lost, as with TCP retransmission.
     pub fn block(&self, from: IpAddr, to: IpAddr) {
         self.0.state().blocked.insert((from, to));
     }
 
-    /// Parts two machines, both ways.
+    /// Blocks traffic between two machines in both directions.
     pub fn part(&self, one: IpAddr, other: IpAddr) {
         self.block(one, other);
         self.block(other, one);
     }
 
-    /// Everyone reaches everyone again; what waited arrives.
+    /// Removes all partitions and delivers the delayed data.
     pub fn heal(&self) {
         self.0.state().blocked.clear();
         self.0.healed.notify_waiters();
         self.each_link(|link| link.wake());
     }
 
-    /// Breaks every stream of a machine, as when it loses power, and lets nobody listen there.
+    /// Simulates a power failure: resets the machine's streams and removes its listeners.
     pub fn crash(&self, machine: IpAddr) {
         self.0.state().listeners.retain(|address, _| address.ip() != machine);
         self.reset(machine);
     }
 
-    /// Breaks every stream of a machine, which goes on listening.
+    /// Resets the machine's streams but keeps its listeners.
     pub fn reset(&self, machine: IpAddr) {
         self.each_link(|link| {
             if link.touches(machine) {
@@ -158,7 +156,6 @@ impl SimulatedNetwork {
     }
 }
 
-/// The network as one machine sees it.
 #[derive(Debug)]
 struct Endpoint {
     world: Arc<World>,
@@ -235,7 +232,7 @@ impl Acceptor for Listening {
         async move {
             match self.arrivals.recv().await {
                 Some(arrival) => Ok(arrival),
-                // The machine crashed. Whoever ran on it finds out by other means, if it still runs at all.
+                // The machine crashed. The simulation stops its tasks separately.
                 None => std::future::pending().await,
             }
         }

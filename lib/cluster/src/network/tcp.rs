@@ -1,4 +1,4 @@
-//! TCP, as the machine has it.
+//! The [`Network`] implementation for TCP.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,18 +10,16 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::{Acceptor, BoxStream, Network};
 
-/// The machine's own network.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TcpNetwork;
 
 impl TcpNetwork {
-    /// Shared, as everyone takes it.
     pub fn shared() -> Arc<dyn Network> {
         Arc::new(Self)
     }
 }
 
-/// Small messages go at once: each is an answer that somebody waits for, and none is followed by more to fill a packet.
+/// Disables Nagle's algorithm. The peer waits for each message, and no further data follows to fill the packet.
 fn ready(stream: TcpStream) -> io::Result<BoxStream> {
     stream.set_nodelay(true)?;
     Ok(Box::new(stream))

@@ -1,11 +1,13 @@
-//! TLS below everything that nodes say: a network that wraps another one.
+//! A [`Network`] that adds mutual TLS to another network.
 //!
 //! ```text
-//! connect: other network -> handshake, both ends show a certificate of the cluster's authorities -> greeting, as ever
-//! accept:  other network -> first byte: 22 is a handshake, anything else a node without TLS -> greeting, as ever
+//! connect: inner network -> TLS handshake, both certificates signed by a cluster CA -> cluster handshake
+//! accept:  inner network -> first byte: 22 means TLS, anything else plaintext -> cluster handshake
 //! ```
-//! What TLS adds is that nobody reads along, and that a secret alone opens no door. Who a node is, the greeting inside proves: so no
-//! name in a certificate matters, nodes are known by addresses, and one certificate may be copied to all of them.
+//!
+//! TLS adds confidentiality, and makes the cluster secret alone insufficient to connect. Node identity is still
+//! established by the cluster handshake. The names in a certificate are therefore ignored, and all nodes may share one
+//! certificate.
 
 use std::fmt;
 use std::io;
@@ -30,10 +32,10 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::{Acceptor, BoxStream, Network, Privacy};
 
-/// What a TLS connection begins with: a record of the kind `handshake`. A greeting begins with a letter.
+/// The TLS record type `handshake`, the first byte of a TLS connection. A cluster handshake starts with a letter.
 const HANDSHAKE: u8 = 22;
 
-/// What a node shows, and whom it believes, at both ends.
+/// A node's certificate, private key and trusted CAs, as client and server configurations.
 #[derive(Clone)]
 pub struct Papers {
     client: Arc<ClientConfig>,
@@ -42,20 +44,20 @@ pub struct Papers {
 }
 
 impl fmt::Debug for Papers {
-    /// Without the key.
+    /// Omits the private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Papers(..)")
+        f.write_str("TlsCredentials(..)")
     }
 }
 
-/// Why a certificate and authorities make no papers. Mend the files that they come from.
+/// The certificate, key or CA files are invalid or do not match.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct UnfitPapers(String);
 
 impl Papers {
-    /// A certificate with its key, and the authorities of which everybody's must be. The certificate itself must be, too: a node that
-    /// nobody would believe is better told so at once.
+    /// Also verifies the node's own certificate against `authorities`, to report at startup one that peers would
+    /// reject.
     pub fn new(
         certified: Arc<CertifiedKey>,
         authorities: Arc<RootCertStore>,
@@ -65,8 +67,8 @@ impl Papers {
         let anyone = Arc::new(AnyNode { authorities: authorities.clone(), provider: provider.clone() });
         let verifier = WebPkiClientVerifier::builder_with_provider(authorities, provider.clone()).build();
         let verifier = verifier.map_err(|error| unfit(&error))?;
-        let (own, chain) = certified.cert.split_first().ok_or_else(|| unfit(&"there is no certificate"))?;
-        // At both ends: it may have been made for servers alone, and then nobody would take a call of this node.
+        let (own, chain) = certified.cert.split_first().ok_or_else(|| unfit(&"no certificate found"))?;
+        // Check both uses: peers would reject outgoing connections if the certificate were valid only for servers.
         let now = UnixTime::now();
         anyone.believe(own, chain, now).map_err(|error| unfit(&error))?;
         verifier.verify_client_cert(own, chain, now).map_err(|error| unfit(&error))?;
@@ -80,14 +82,14 @@ impl Papers {
         Ok(Self { client: Arc::new(client), server: Arc::new(server), valid_until: None })
     }
 
-    /// With what is known of the end of the certificate.
+    /// Records the certificate's expiry time.
     #[must_use]
     pub fn valid_until(self, valid_until: Option<WallTime>) -> Self {
         Self { valid_until, ..self }
     }
 }
 
-/// Believes whoever has a certificate of the authorities, whatever names are in it.
+/// Accepts any certificate signed by a trusted CA, regardless of the names in it.
 #[derive(Debug)]
 struct AnyNode {
     authorities: Arc<RootCertStore>,
@@ -120,7 +122,7 @@ impl ServerCertVerifier for AnyNode {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("nodes speak TLS 1.3 with each other".to_owned()))
+        Err(Error::General("inter-node connections require TLS 1.3".to_owned()))
     }
 
     fn verify_tls13_signature(
@@ -137,12 +139,11 @@ impl ServerCertVerifier for AnyNode {
     }
 }
 
-/// Another network, encrypted.
 #[derive(Debug)]
 pub struct TlsNetwork {
     below: Arc<dyn Network>,
     papers: Arc<RwLock<Papers>>,
-    /// Whether nodes without TLS are spoken to as well: while a cluster goes over from one to the other.
+    /// Allows peers without TLS, while a cluster migrates to or from it.
     plain_too: bool,
 }
 
@@ -151,12 +152,11 @@ fn current(papers: &RwLock<Papers>) -> Papers {
 }
 
 impl TlsNetwork {
-    /// Wraps a network.
     pub fn over(below: Arc<dyn Network>, papers: Papers, plain_too: bool) -> Self {
         Self { below, papers: Arc::new(RwLock::new(papers)), plain_too }
     }
 
-    /// Connections that begin from now on are made with these. Open ones stay.
+    /// Sets the credentials for new connections. Open connections are not affected.
     pub fn renew(&self, papers: Papers) {
         *self.papers.write().unwrap_or_else(PoisonError::into_inner) = papers;
     }
@@ -166,11 +166,11 @@ impl TlsNetwork {
         let connector = TlsConnector::from(current(&self.papers).client);
         match connector.connect(ServerName::IpAddress(to.ip().into()), stream).await {
             Ok(stream) => Ok(Box::new(stream)),
-            // A node without TLS takes a handshake for a stranger's words, and closes without one of its own.
+            // A node without TLS treats the ClientHello as an invalid handshake and closes silently.
             Err(error) if is_silence(&error) && self.plain_too => self.below.connect(to).await,
             Err(error) if is_silence(&error) => Err(io::Error::new(
                 error.kind(),
-                "it does not speak TLS with other nodes, and this node speaks nothing else",
+                "the peer does not use TLS for inter-node connections, but this node requires it",
             )),
             Err(error) => Err(error),
         }
@@ -217,8 +217,8 @@ impl Acceptor for TlsAccepting {
         self.below.address()
     }
 
-    /// Comes back before the handshake: somebody who is slow with his must not keep the others waiting. It happens when the stream is
-    /// first read, and so within the patience that a greeting has.
+    /// Returns before the TLS handshake, so that a slow client cannot block others. The TLS handshake runs on the first
+    /// read, within the timeout of the cluster handshake.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxStream, SocketAddr)>> {
         async move {
             let (stream, from) = self.below.accept().await?;
@@ -235,11 +235,11 @@ async fn open(mut stream: BoxStream, config: Arc<ServerConfig>, plain_too: bool)
     if first == HANDSHAKE {
         return Ok(Box::new(TlsAcceptor::from(config).accept(stream).await?));
     }
-    // Without a word: as with every stranger.
-    if plain_too { Ok(Box::new(stream)) } else { Err(io::Error::other("it came without TLS")) }
+    // Close silently, as for any unauthenticated peer.
+    if plain_too { Ok(Box::new(stream)) } else { Err(io::Error::other("plaintext connection rejected: TLS is required")) }
 }
 
-/// A stream whose handshake is still under way, or came to something, or to nothing.
+/// A stream that completes its TLS handshake on first use.
 enum Opening {
     Under(BoxFuture<'static, io::Result<BoxStream>>),
     Done(BoxStream),
@@ -296,7 +296,7 @@ impl AsyncWrite for Opening {
     }
 }
 
-/// A stream of which the first byte was looked at.
+/// A stream whose first byte has been read ahead.
 struct Begun {
     first: Option<u8>,
     stream: BoxStream,

@@ -1,4 +1,4 @@
-//! How many connections each peer has, by class. A peer that makes too many is refused before they cost anything.
+//! Limits the number of accepted connections per peer and class.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,11 +9,10 @@ use crate::class::Class;
 
 type Counts = BTreeMap<(NodeId, Class), usize>;
 
-/// Connections by peer and class.
 #[derive(Debug, Default)]
 pub(super) struct Slots(Arc<Mutex<Counts>>);
 
-/// One connection's place; free again when it is dropped.
+/// Counts one connection until it is dropped.
 #[derive(Debug)]
 pub(super) struct Slot {
     counts: Arc<Mutex<Counts>>,
@@ -21,13 +20,12 @@ pub(super) struct Slot {
 }
 
 impl Slots {
-    /// Whether one more would be too many.
     pub(super) fn full(&self, peer: NodeId, class: Class) -> bool {
         let counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         counts.get(&(peer, class)).is_some_and(|count| *count >= class.accepted_max())
     }
 
-    /// Takes a place, unless there is none.
+    /// Returns `None` if the peer has reached its limit.
     pub(super) fn take(&self, peer: NodeId, class: Class) -> Option<Slot> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.entry((peer, class)).or_default();
@@ -55,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_counted_by_peer_and_class_and_come_back() {
+    fn slots_are_limited_per_peer_and_class_and_released() {
         let slots = Slots::default();
         let most = Class::Raft.accepted_max();
         let mut held: Vec<Slot> = (0..most).map(|_| slots.take(NodeId(1), Class::Raft).unwrap()).collect();
@@ -65,6 +63,6 @@ mod tests {
         held.pop();
         assert!(slots.take(NodeId(1), Class::Raft).is_some());
         held.clear();
-        assert!(slots.0.lock().unwrap().is_empty(), "peers that left are forgotten");
+        assert!(slots.0.lock().unwrap().is_empty(), "empty entries are removed");
     }
 }

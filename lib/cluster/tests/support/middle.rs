@@ -1,4 +1,4 @@
-//! A man in the middle of a connection.
+//! A man-in-the-middle proxy for tests.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::loopback;
 
-/// A man in the middle: passes bytes on, records both directions, and changes what it is told to.
+/// Forwards bytes, records both directions and optionally modifies them.
 pub struct Middle {
     pub address: SocketAddr,
     recorded: Arc<Mutex<[Vec<u8>; 2]>>,
@@ -18,8 +18,8 @@ pub struct Middle {
 pub type Change = Arc<dyn Fn(usize, usize, &mut Vec<u8>) -> bool + Send + Sync>;
 
 impl Middle {
-    /// `change` is given the direction (0: from the caller), how many bytes went that way before, and the bytes; it says
-    /// whether to go on.
+    /// `change` receives the direction (0 is from the client), the offset in that direction and the bytes. It returns
+    /// whether to keep the connection open.
     pub async fn start(server: SocketAddr, change: Change) -> Self {
         let listener = TcpListener::bind(loopback()).await.unwrap();
         let address = listener.local_addr().unwrap();

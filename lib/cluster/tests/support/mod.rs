@@ -1,6 +1,6 @@
-//! Nodes for tests: a pool, a listener, and a service that gives back what it is given.
+//! Test nodes, each with a pool, a listener and an echo service.
 
-#![allow(dead_code, reason = "each test file uses its own part")]
+#![allow(dead_code, reason = "each test file uses a subset")]
 
 pub mod middle;
 
@@ -45,15 +45,15 @@ pub struct Echo {
 }
 
 impl Echo {
-    /// Gives back head and body.
+    /// Returns the head and body unchanged.
     pub const BACK: u8 = 1;
-    /// Never answers.
+    /// Never responds.
     pub const HANG: u8 = 2;
-    /// Remembers the first byte of the head.
+    /// Records the first byte of the head.
     pub const NOTE: u8 = 3;
-    /// Adds up a stream.
+    /// Sums the bytes of a stream.
     pub const SUM: u8 = 4;
-    /// Answers with a stream that breaks.
+    /// Responds with a stream that fails.
     pub const BREAK_OFF: u8 = 5;
 
     pub fn callers(&self) -> Vec<NodeId> {

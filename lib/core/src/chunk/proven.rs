@@ -1,13 +1,11 @@
-//! Blocks that were proven before, recognised at a glance.
+//! Verified-block cache: makes repeated verification of hot blocks cheap.
 //!
-//! What is read often would be hashed often, and a checksum that proves costs more than all else of a long read. So a block
-//! that is proven a second time leaves a fingerprint of its bytes, which is computed several times as fast. From then on
-//! the bytes that were read are compared with that: each read is still checked, and a block that does not match is
-//! judged by its checksum as ever. A block that is read once costs nothing more.
+//! BLAKE3 dominates the cost of a large read. The second time a block is verified, the cache stores a fingerprint that
+//! is several times faster to compute, and later reads are compared with it. Every read is still checked, and a
+//! mismatch falls back to the checksum. A block that is read once incurs no extra hashing.
 //!
-//! The table is small and forgets by overwriting. Its entries are two words that may come from two writers; such a pair
-//! recognises nothing, because a print is mixed with the name that it belongs to. See
-//! `docs/adr/0049-bytes-are-hashed-where-they-are.md`.
+//! The table has a fixed size and evicts by overwriting. An entry's two words may come from different writers; such a
+//! torn entry matches nothing, because the fingerprint is mixed with the block's identity. See ADR 0049.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -17,20 +15,20 @@ use twox_hash::XxHash3_64;
 use crate::Entropy;
 use crate::entropy::SystemEntropy;
 
-/// How many blocks are remembered: 2 GiB of large objects, for 2 MiB.
+/// Covers 2 GiB of large objects with 2 MiB of memory.
 const ENTRIES: usize = 1 << 17;
 
-/// In how many places a block may stand. With one, a quarter of the blocks of 640 MiB kept pushing each other out.
+/// Set associativity. With a direct-mapped table, a quarter of the blocks of a 640 MiB working set evicted each other.
 const PLACES: usize = 8;
 
-/// No print yet: the block was proven once.
+/// Marks a block that was verified only once and has no fingerprint yet.
 const ONCE: u64 = 0;
 
 static ENTRIES_OF_ALL: [Entry; ENTRIES] =
     [const { Entry { block: AtomicU64::new(0), print: AtomicU64::new(ONCE) } }; ENTRIES];
 
-/// What this process makes fingerprints with. Clients choose what is stored, and whoever knows this finds other bytes with the same one.
-/// Nothing but speed depends on it, so a simulation need not draw it from its seed. As long as the one that xxh3 has by itself.
+/// Per-process fingerprint key, as long as xxh3's default. It must be secret, because clients choose the data and could
+/// otherwise construct collisions. It affects only speed, so simulations need not seed it.
 static SECRET: LazyLock<[u8; 192]> = LazyLock::new(|| {
     let mut secret = [0; 192];
     SystemEntropy.fill(&mut secret);
@@ -47,12 +45,12 @@ struct Entry {
     print: AtomicU64,
 }
 
-/// One block: everything that its checksum binds it to, and the checksum.
+/// Identifies a block by its checksum and everything that the checksum is bound to.
 #[derive(Debug, Clone, Copy)]
 pub struct Proven(u64);
 
 impl Proven {
-    /// `bound` stands for what all blocks of the chunk are bound to.
+    /// `binding` is a hash of the values shared by all blocks of the chunk.
     pub fn new(bound: u64, number: u32, checksum: &[u8]) -> Self {
         let mut bytes = [0; 8 + 4 + super::BLOCK_HASH_BYTES];
         bytes[..8].copy_from_slice(&bound.to_le_bytes());
@@ -61,11 +59,11 @@ impl Proven {
         Self(fingerprint(&bytes))
     }
 
-    /// The one of its places that it has, or one that nobody has, or one that somebody loses.
+    /// Returns the block's entry, else a free entry of its set, else a victim.
     fn entry(self) -> &'static Entry {
         let places = &ENTRIES_OF_ALL.as_chunks::<PLACES>().0[self.0 as usize % (ENTRIES / PLACES)];
         let of = |block: u64| places.iter().find(|entry| entry.block.load(Relaxed) == block);
-        // By who is there, so that two who come by turns do not take the same place from each other for ever.
+        // The victim depends on the set's contents, so that two alternating blocks do not evict each other forever.
         let lot = || places.iter().fold(self.0, |lot, entry| lot.rotate_left(7) ^ entry.block.load(Relaxed));
         of(self.0).or_else(|| of(0)).unwrap_or_else(|| &places[(lot() >> 60) as usize % PLACES])
     }
@@ -74,7 +72,7 @@ impl Proven {
         (fingerprint(bytes) ^ self.0).max(ONCE + 1)
     }
 
-    /// Whether these bytes are this block. `prove` is asked only where they are not recognised.
+    /// Checks `bytes` against the cache, and calls `verify` only on a miss.
     pub fn holds(self, bytes: &[u8], prove: impl FnOnce() -> bool) -> bool {
         if self.recognises(bytes) {
             return true;
@@ -86,14 +84,13 @@ impl Proven {
         sound
     }
 
-    /// Whether these are the bytes that were proven to be this block.
     fn recognises(self, bytes: &[u8]) -> bool {
         let entry = self.entry();
         let print = entry.print.load(Relaxed);
         entry.block.load(Relaxed) == self.0 && print != ONCE && print == self.print(bytes)
     }
 
-    /// Notes that these bytes were proven to be this block just now.
+    /// Records a successful verification.
     fn remember(self, bytes: &[u8]) {
         let entry = self.entry();
         if entry.block.swap(self.0, Relaxed) == self.0 {
@@ -104,7 +101,7 @@ impl Proven {
     }
 }
 
-/// Whether bytes that are in no chunk have this blake3, for those who read them again and again.
+/// Checks the BLAKE3 hash of data that is not stored in a chunk, using the cache.
 pub fn has_hash(bytes: &[u8], hash: &[u8; 32]) -> bool {
     let alone = Proven::new(0, 0, &hash[..super::BLOCK_HASH_BYTES]);
     alone.holds(bytes, || blake3::hash(bytes).as_bytes() == hash)
@@ -115,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_have_their_hash_and_no_other_however_often_they_are_read() {
+    fn cached_check_accepts_only_matching_bytes() {
         let hash = *blake3::hash(b"alone").as_bytes();
         for _ in 0..4 {
             assert!(has_hash(b"alone", &hash));
@@ -124,8 +121,8 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_were_made_to_look_alike_are_told_apart() {
-        // Whoever knows the secret makes one factor of a product zero, and may choose the other.
+    fn default_secret_collisions_are_rejected() {
+        // With a known secret, an attacker can zero one factor of a product and choose the other freely.
         let made = |other: u8| {
             let mut bytes = [0; 32];
             bytes[..8].copy_from_slice(&0xbe4b_a423_396c_feb8_u64.to_le_bytes());
@@ -135,7 +132,7 @@ mod tests {
         assert_eq!(
             XxHash3_64::oneshot(&made(1)),
             XxHash3_64::oneshot(&made(2)),
-            "with the secret that everybody knows"
+            "the inputs collide under the default secret"
         );
         let hash = *blake3::hash(&made(1)).as_bytes();
         for reading in 0..4 {
@@ -145,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_that_fill_a_quarter_of_the_table_leave_each_other_alone() {
+    fn evictions_are_rare_at_quarter_load() {
         let blocks = || (0..ENTRIES as u32 / 4).map(|number| Proven::new(9, number, &[9; 16]));
         blocks().chain(blocks()).for_each(|block| block.remember(b"bytes"));
         let forgotten = blocks().filter(|block| !block.recognises(b"bytes")).count();
@@ -153,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_is_recognised_from_its_third_reading_on_and_never_by_other_bytes() {
+    fn block_is_cached_from_third_read() {
         let block = Proven::new(1, 2, &[3; 16]);
         for reading in 1..5 {
             assert_eq!(block.recognises(b"bytes"), reading > 2, "reading {reading}");
@@ -161,7 +158,7 @@ mod tests {
             block.remember(b"bytes");
         }
         for other in [Proven::new(2, 2, &[3; 16]), Proven::new(1, 3, &[3; 16]), Proven::new(1, 2, &[4; 16])] {
-            assert!(!other.recognises(b"bytes"), "the same bytes at another place");
+            assert!(!other.recognises(b"bytes"), "the same bytes in a different block");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A chunk's head in the making: for whoever has the bytes piece by piece, and each of them near the core only for a moment.
+//! Incremental computation of a chunk header, so that data can be hashed while it is in the CPU cache.
 
 use bytes::Bytes;
 
@@ -13,28 +13,27 @@ pub struct Sealing {
     shape: StripeShape,
     key: BlockKey,
     hashes: Vec<u8>,
-    /// Of a block that began in an earlier piece. To copy them is cheaper than to hash a block in two goes.
+    /// The start of an incomplete block. Copying it is cheaper than hashing the block in two steps.
     begun: Vec<u8>,
     taken_bytes: usize,
 }
 
 impl Sealing {
-    /// For the chunk of this name in a stripe of this shape.
     pub fn new(name: ChunkName, shape: StripeShape) -> Self {
         let StripeShape { geometry, chunk_bytes, block_bytes } = shape;
-        assert!(chunk_bytes <= CHUNK_BYTES_MAX, "a chunk of {chunk_bytes} bytes is longer than any");
-        assert!(block_bytes.is_power_of_two() && block_bytes >= 512, "blocks of {block_bytes} bytes");
+        assert!(chunk_bytes <= CHUNK_BYTES_MAX, "chunk of {chunk_bytes} bytes exceeds the maximum");
+        assert!(block_bytes.is_power_of_two() && block_bytes >= 512, "invalid block size {block_bytes}");
         assert!((name.position as usize) < geometry.positions(), "position outside the geometry");
         let key = BlockKey::new(&bound(&name, geometry, block_bytes, chunk_bytes));
         let hashes = Vec::with_capacity(chunk_bytes.div_ceil(block_bytes) as usize * BLOCK_HASH_BYTES);
         Self { name, shape, key, hashes, begun: Vec::new(), taken_bytes: 0 }
     }
 
-    /// The next bytes. They need not end where a block does.
+    /// Hashes the next bytes, which need not end at a block boundary.
     pub fn take(&mut self, mut bytes: &[u8]) {
         let (chunk_bytes, block_bytes) = (self.shape.chunk_bytes as usize, self.shape.block_bytes as usize);
         self.taken_bytes += bytes.len();
-        assert!(self.taken_bytes <= chunk_bytes, "a chunk is no longer than its shape says");
+        assert!(self.taken_bytes <= chunk_bytes, "data exceeds the chunk length");
         while !bytes.is_empty() {
             let number = self.hashes.len() / BLOCK_HASH_BYTES;
             let missing = block_bytes.min(chunk_bytes - number * block_bytes) - self.begun.len();
@@ -51,10 +50,9 @@ impl Sealing {
         }
     }
 
-    /// The head, once all bytes were taken.
     pub fn finish(self, written: WallTime) -> ChunkHead {
         let Self { name, shape: StripeShape { geometry, chunk_bytes: length, block_bytes }, hashes, .. } = self;
-        assert_eq!(self.taken_bytes, length as usize, "a chunk is as long as its shape says");
+        assert_eq!(self.taken_bytes, length as usize, "data must fill the chunk");
         ChunkHead {
             name,
             geometry,

@@ -1,4 +1,4 @@
-//! A chunk's checksums find every kind of wrong byte, and its head refuses what is not one.
+//! Tests of chunk header encoding and block verification.
 
 use proptest::prelude::*;
 
@@ -19,7 +19,7 @@ fn seal(name: ChunkName, body: &[u8]) -> ChunkHead {
 
 proptest! {
     #[test]
-    fn a_head_survives_its_encoding(length in 0usize..20_000, cut in 1usize..60) {
+    fn header_round_trips(length in 0usize..20_000, cut in 1usize..60) {
         let body = vec![3; length];
         let head = seal(name(1, 2), &body);
         let bytes = head.encode();
@@ -28,7 +28,7 @@ proptest! {
     }
 
     #[test]
-    fn parts_hash_as_the_whole(length in 1usize..20_000, at in 0usize..20_000) {
+    fn checksums_do_not_depend_on_part_boundaries(length in 1usize..20_000, at in 0usize..20_000) {
         let body: Vec<u8> = (0..length).map(|i| i as u8).collect();
         let at = at.min(length);
         let whole = seal(name(0, 1), &body);
@@ -37,7 +37,7 @@ proptest! {
     }
 
     #[test]
-    fn any_flipped_bit_is_found(length in 1usize..9_000, bit in 0usize..72_000) {
+    fn bit_flip_is_detected(length in 1usize..9_000, bit in 0usize..72_000) {
         let mut body = vec![0xA5; length];
         let head = seal(name(0, 1), &body);
         prop_assert!(head.verify(0, &body).is_ok());
@@ -49,21 +49,21 @@ proptest! {
 }
 
 #[test]
-fn bytes_of_another_place_are_found() {
+fn misplaced_data_is_detected() {
     let body = vec![9; 8192];
     let right = seal(name(0, 1), &body);
     for wrong in [name(1, 1), name(0, 2)] {
         assert_ne!(seal(wrong, &body).hashes(), right.hashes(), "{wrong}");
     }
-    // The two blocks are equal, their hashes are not: a block that lands on its neighbour's place is found.
+    // Identical blocks have different checksums, so a block written at its neighbor's offset is detected.
     assert_ne!(right.hashes()[..BLOCK_HASH_BYTES], right.hashes()[BLOCK_HASH_BYTES..]);
     let slice = ChunkSlice::new(Arc::new(right), 10..20, Bytes::from(body[..4096].to_vec()));
     assert_eq!(slice.clone().verified(&name(0, 1)).unwrap(), vec![9; 10]);
-    assert!(slice.verified(&name(0, 2)).is_err(), "a whole chunk under another's name");
+    assert!(slice.verified(&name(0, 2)).is_err(), "an intact chunk under the wrong name");
 }
 
 #[test]
-fn rot_is_found_however_often_the_block_was_read_before() {
+fn corruption_of_cached_block_is_detected() {
     let (head, mut body) = (Arc::new(seal(name(0, 9), &[7; 8192])), vec![7; 8192]);
     let read = |body: &[u8]| ChunkSlice::new(head.clone(), 0..8192, Bytes::copy_from_slice(body)).verified(&name(0, 9));
     for reading in 0..5 {
@@ -75,7 +75,7 @@ fn rot_is_found_however_often_the_block_was_read_before() {
 }
 
 #[test]
-fn an_empty_range_has_nothing_to_verify_wherever_it_stands() {
+fn empty_range_verifies_at_any_offset() {
     let head = Arc::new(seal(name(0, 1), &[9; 5000]));
     for at in [0, 1, 4096, 5000] {
         let slice = ChunkSlice::new(head.clone(), at..at, Bytes::new());
@@ -84,7 +84,7 @@ fn an_empty_range_has_nothing_to_verify_wherever_it_stands() {
 }
 
 #[test]
-fn a_newer_head_is_refused_by_name() {
+fn newer_header_version_is_rejected() {
     let mut bytes = seal(name(0, 1), b"x").encode().to_vec();
     bytes[0] = CHUNK_HEAD_VERSION + 1;
     assert_eq!(ChunkHead::decode(&Bytes::from(bytes)), Err(InvalidHead::Newer { found: CHUNK_HEAD_VERSION + 1 }));

@@ -1,4 +1,4 @@
-//! Placement is deterministic, balanced, spread, and moves little when the topology changes.
+//! Tests that placement is deterministic, balanced, spread over failure domains, and stable under topology changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ fn stripe(counter: u64) -> StripeId {
     StripeId(WriteId { session: SessionId(0x5eed), counter })
 }
 
-/// Ids as unlike each other as real ones are.
+/// Spreads ids over the whole range, like real ones.
 fn drive_id(number: u64) -> DriveId {
     DriveId((number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
@@ -28,7 +28,7 @@ fn any(_: DriveId) -> bool {
 }
 
 #[test]
-fn the_order_in_which_drives_are_named_does_not_matter() {
+fn drive_order_does_not_matter() {
     let drives: Vec<RingDrive> = (0..20).map(|n| drive(n, n / 4, ["a", "b"][(n % 2) as usize], 1 + n as u32)).collect();
     let forward = Ring::new(drives.clone());
     let backward = Ring::new(drives.into_iter().rev());
@@ -38,9 +38,8 @@ fn the_order_in_which_drives_are_named_does_not_matter() {
 }
 
 #[test]
-fn placement_is_the_same_in_every_release() {
-    // What was placed stays where it is whatever the ring says, but an upgrade that made it say something else would
-    // have rebalancing move everything.
+fn placement_is_stable_across_releases() {
+    // A different placement would lose no data, but would make rebalancing move everything after an upgrade.
     let ring = machine(6);
     let numbers = |counter| -> Vec<u64> {
         let placed = ring.place(stripe(counter), 6, &any).unwrap();
@@ -74,7 +73,7 @@ fn shares_follow_the_weights() {
     }
 }
 
-/// The part of all positions that lie elsewhere on another ring.
+/// The fraction of positions that are placed differently on the second ring.
 fn moved(before: &Ring, after: &Ring, positions: usize) -> f64 {
     const STRIPES: u64 = 10_000;
     let mut moved = 0;
@@ -82,18 +81,18 @@ fn moved(before: &Ring, after: &Ring, positions: usize) -> f64 {
         let before: BTreeSet<DriveId> = before.place(stripe(counter), positions, &any).unwrap().into_iter().collect();
         let after: BTreeSet<DriveId> = after.place(stripe(counter), positions, &any).unwrap().into_iter().collect();
         let exchanged = after.difference(&before).count();
-        assert!(exchanged <= 1, "one drive more exchanges at most one of a stripe's drives");
+        assert!(exchanged <= 1, "adding a drive changes at most one drive per stripe");
         moved += exchanged;
     }
     moved as f64 / (STRIPES as usize * positions) as f64
 }
 
 #[test]
-fn one_drive_more_or_less_moves_its_own_share() {
+fn adding_a_drive_moves_only_its_share() {
     for drives in 3..=99u64 {
         let positions = (drives as usize).min(if drives % 2 == 0 { 6 } else { 12 });
         let (smaller, larger) = (machine(drives), machine(drives + 1));
-        // What lies elsewhere on the larger one than on the smaller one does so the other way round, too.
+        // The measure is symmetric, so this also covers removing a drive.
         let part = moved(&smaller, &larger, positions);
         assert!(part < 1.2 / drives as f64, "{drives} drives: {part}");
         assert!(part > 0.5 / drives as f64, "{drives} drives: the new one takes its share, not {part}");
@@ -101,7 +100,7 @@ fn one_drive_more_or_less_moves_its_own_share() {
 }
 
 #[test]
-fn a_drive_on_a_node_of_many_moves_its_own_share() {
+fn adding_a_drive_to_a_cluster_moves_only_its_share() {
     let ring = |drives| Ring::new((0..drives).map(|n| drive(n, n % 8, ["a", "b", "c", "d"][n as usize % 4], 100)));
     let part = moved(&ring(40), &ring(41), 6);
     assert!(part < 1.2 / 40.0, "{part}");
@@ -133,21 +132,21 @@ fn positions_spread_over_zones_then_nodes_then_drives() {
 }
 
 #[test]
-fn a_topology_that_leaves_no_choice_is_used_all_the_same() {
+fn unbalanced_topology_is_usable() {
     // One node with five drives, one with one: nothing else is possible for 4+2.
     let node = |n: u64| u64::from(n == 5);
     let ring = Ring::new((0..6).map(|n| drive(n, node(n), "", 100)));
     let placed = ring.place(stripe(1), 6, &any).unwrap();
     assert_eq!(placed.iter().collect::<BTreeSet<_>>().len(), 6);
     assert_eq!(most_on_one(&placed, node), 5);
-    // With a choice the small node always has its part.
+    // With fewer positions, the small node always receives one.
     for counter in 0..200 {
         assert_eq!(most_on_one(&ring.place(stripe(counter), 3, &any).unwrap(), node), 2);
     }
 }
 
 #[test]
-fn drives_that_cannot_be_used_are_left_out() {
+fn unusable_drives_are_skipped() {
     let ring = machine(7);
     for counter in 0..200 {
         let down = drive_id(counter % 7);
@@ -167,7 +166,7 @@ fn drives_that_cannot_be_used_are_left_out() {
 }
 
 #[test]
-fn who_is_not_asked_would_have_changed_nothing() {
+fn fast_path_matches_exhaustive_placement() {
     let random = SeededEntropy::new(11);
     let below = |bound: u64| random.next_u64() % bound;
     let (mut placed, mut refused) = (0, 0);
@@ -191,7 +190,7 @@ fn who_is_not_asked_would_have_changed_nothing() {
 }
 
 #[test]
-fn a_stripe_asks_the_drives_that_it_meets() {
+fn fast_path_checks_few_drives() {
     let ring = Ring::new((0..200).map(|n| drive(n, n / 10, ["a", "b", "c", "d"][(n / 10 % 4) as usize], 100)));
     let asked = std::cell::Cell::new(0);
     for counter in 0..100 {
@@ -201,7 +200,7 @@ fn a_stripe_asks_the_drives_that_it_meets() {
         };
         ring.place(stripe(counter), 12, &usable).unwrap();
     }
-    assert!(asked.get() < 100 * 20, "{} questions", asked.get());
+    assert!(asked.get() < 100 * 20, "{} checks", asked.get());
 }
 
 #[test]

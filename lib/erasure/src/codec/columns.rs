@@ -1,9 +1,8 @@
-//! Walks along chunks that lie in memory in several parts, so that nothing is copied into one piece beforehand.
+//! A cursor over a chunk that consists of several buffers, which avoids concatenating them.
 
 use bytes::Bytes;
 use multiversion::multiversion;
 
-/// A place in a chunk's bytes. A clone walks on by itself.
 #[derive(Clone)]
 pub(super) struct Cursor<'a> {
     parts: core::slice::Iter<'a, Bytes>,
@@ -15,17 +14,17 @@ impl<'a> Cursor<'a> {
         Self { parts: parts.iter(), rest: &[] }
     }
 
-    /// The next bytes, at most so many and at least one, as they lie.
+    /// Returns the next contiguous slice of 1 to `most` bytes.
     fn piece(&mut self, most: usize) -> &'a [u8] {
         while self.rest.is_empty() {
-            self.rest = self.parts.next().expect("a chunk has as many bytes as its stripe's shape says");
+            self.rest = self.parts.next().expect("the chunk has the length given by the stripe shape");
         }
         let (piece, rest) = self.rest.split_at(most.min(self.rest.len()));
         self.rest = rest;
         piece
     }
 
-    /// The next column. Copied to `scratch` only where it lies in more than one part.
+    /// Returns the next column. Copies it to `scratch` only if it spans buffers.
     pub(super) fn column<'s>(&mut self, bytes: usize, scratch: &'s mut Vec<u8>) -> &'s [u8]
     where
         'a: 's,
@@ -42,7 +41,6 @@ impl<'a> Cursor<'a> {
         scratch
     }
 
-    /// Copies the next bytes to the end of `out`.
     pub(super) fn append_to(&mut self, out: &mut Vec<u8>, mut bytes: usize) {
         while bytes > 0 {
             let piece = self.piece(bytes);
@@ -51,7 +49,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Adds the next bytes to `out`, which in this field is exclusive or.
+    /// Adds the next bytes to `out` in GF(2^16), that is, XORs them.
     pub(super) fn add_to(&mut self, mut out: &mut [u8]) {
         while !out.is_empty() {
             let piece = self.piece(out.len());
@@ -61,7 +59,6 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Passes over the next bytes.
     pub(super) fn skip(&mut self, mut bytes: usize) {
         while bytes > 0 {
             bytes -= self.piece(bytes).len();

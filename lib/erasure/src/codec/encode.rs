@@ -1,4 +1,4 @@
-//! Data chunks to parity chunks.
+//! Computes parity chunks from data chunks.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -9,28 +9,26 @@ use reed_solomon_simd::ReedSolomonEncoder;
 
 use super::columns::Cursor;
 
-/// How much of each chunk is coded at a time: k+m columns of this stay in a core's second-level cache.
+/// k+m columns of this size fit in a core's L2 cache.
 const COLUMN_BYTES: usize = 64 * 1024;
 
-/// Encoders kept for the next call, with their work space of up to k columns each. More than there are cores would
-/// never be used at once, and what comes back beyond this is freed.
+/// The maximum number of pooled encoders. More than one per core would never be in use at once.
 const ENCODERS_MAX: usize = 16;
 
-/// Making an encoder takes its work space anew, page faults and all, so they are used again. Which one a call gets
-/// makes no difference to what it computes.
+/// Encoders are reused because allocating their work space causes page faults. They carry no state between calls.
 static ENCODERS: Mutex<Vec<ReedSolomonEncoder>> = Mutex::new(Vec::new());
 
-/// The parity of k data chunks of `chunk_bytes` each, a multiple of the chunk alignment. The chunks may lie in parts.
+/// Computes the parity of k data chunks of `chunk_bytes` each, which must be a multiple of the chunk alignment.
 ///
-/// With one data chunk the parity is that chunk again, and nothing is computed or copied.
+/// With k = 1, each parity chunk shares the data chunk's buffers.
 pub fn encode(geometry: Geometry, chunk_bytes: usize, data: &[Vec<Bytes>]) -> Vec<Vec<Bytes>> {
     encode_showing(geometry, chunk_bytes, data, &mut |_, _| {})
 }
 
-/// Sees the next bytes of the chunk at a position.
+/// Receives a position and the next bytes of its chunk.
 type Onlooker<'a> = &'a mut dyn FnMut(usize, &[u8]);
 
-/// The same, and every byte of all k+m chunks is shown while it is near the core.
+/// Like [`encode`], and passes all bytes of all k+m chunks to a visitor while they are in the CPU cache.
 pub fn encode_showing(
     geometry: Geometry,
     chunk_bytes: usize,

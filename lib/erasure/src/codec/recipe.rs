@@ -1,12 +1,11 @@
-//! How a lost chunk is mixed from k others: worked out by linear algebra, once for each pattern of losses.
+//! Computes and caches the decode matrix row that reconstructs a lost chunk from k others.
 //!
-//! Every chunk of a stripe is a weighted sum of its k data chunks: a data chunk of itself alone, a parity chunk with
-//! the weights that the encoder shows when it codes a single one in an otherwise empty stripe. Any k chunks determine
-//! all others, so a lost one is a weighted sum of any k that are left, and the weights follow from the inverse of a k by
-//! k matrix. That is all that decoding needs: no transform, and lost parity is no different from lost data.
+//! Every chunk is a weighted sum of the k data chunks. The weights of a parity chunk are found by encoding unit
+//! vectors. Any k chunks determine the rest, so inverting a k by k matrix gives each lost chunk as a weighted sum of
+//! the survivors. Decoding thus needs no FFT and treats data and parity alike.
 //!
-//! The field is that of reed-solomon-simd: 2^16 elements, addition is exclusive or, multiplication goes by logarithms.
-//! In a run of 64 bytes, element n has its low byte at n and its high byte at n + 32.
+//! The field is GF(2^16) as in reed-solomon-simd: addition is XOR and multiplication uses logarithms. In each 64-byte
+//! unit, element n has its low byte at n and its high byte at n + 32.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,19 +14,16 @@ use cairn_core::Geometry;
 use reed_solomon_simd::engine::tables::{self, ExpLog};
 use reed_solomon_simd::engine::{GF_MODULUS, GfElement};
 
-/// The bytes of one indivisible run.
 const UNIT_BYTES: usize = 64;
 
-/// Recipes kept. Each is at most some 100 bytes; one drive that is down needs as many as there are geometries times
-/// positions, so this is only reached by many losses at once, and working one out anew takes microseconds.
+/// Cache size. A row takes about 100 bytes and microseconds to compute. One failed drive needs one row per geometry and
+/// position, so only many simultaneous losses reach the limit.
 const RECIPES_MAX: usize = 4096;
 
-/// How to mix one lost chunk: begin with the first ingredient; before each further one multiply what is there; multiply
-/// once more at the end.
+/// A decode matrix row in Horner form: each step adds a survivor to the sum and then multiplies the sum.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Recipe {
-    /// The survivors that have a weight other than zero, and the logarithm of what the sum so far is multiplied by
-    /// once that survivor is in it. 0 is the logarithm of one.
+    /// For each survivor with a nonzero weight: its position and the logarithm of the factor (0 means 1).
     pub(super) steps: Vec<(u8, GfElement)>,
 }
 
@@ -40,13 +36,13 @@ struct Pattern {
 
 static RECIPES: Mutex<Option<HashMap<Pattern, Arc<Recipe>>>> = Mutex::new(None);
 
-/// The recipe for `wanted` out of exactly k distinct survivors, in ascending order; its steps name them by position.
+/// Returns the row that computes position `wanted` from exactly k distinct survivors, given in ascending order.
 pub(super) fn recipe(geometry: Geometry, survivors: &[u8], wanted: u8) -> Arc<Recipe> {
     let pattern = Pattern { geometry, survivors: survivors.iter().fold(0, |set, at| set | 1 << at), wanted };
     if let Some(found) = recipes().get_or_insert_default().get(&pattern) {
         return found.clone();
     }
-    // Not under the lock: two who miss at once work out the same.
+    // Computed outside the lock. Concurrent misses produce the same result.
     let worked_out = Arc::new(work_out(geometry, survivors, wanted));
     let mut recipes = recipes();
     let recipes = recipes.get_or_insert_default();
@@ -66,14 +62,14 @@ fn work_out(geometry: Geometry, survivors: &[u8], wanted: u8) -> Recipe {
     let rows = rows_of(geometry);
     let matrix: Vec<Vec<GfElement>> = survivors.iter().map(|&at| rows[at as usize].clone()).collect();
     let inverse = field.inverse(matrix);
-    // What is wanted is `row * data`, and the data is `inverse * survivors`.
+    // The wanted chunk is `row * data`, and the data is `inverse * survivors`.
     let weights = (0..survivors.len()).map(|column| {
         let terms = rows[wanted as usize].iter().zip(&inverse);
         terms.fold(0, |sum, (&element, row)| sum ^ field.product(element, row[column]))
     });
     let mut weighted: Vec<(u8, GfElement)> =
         survivors.iter().zip(weights).filter(|(_, weight)| *weight != 0).map(|(&at, w)| (at, field.log(w))).collect();
-    // Neighbours of equal weight need no multiplication between them; where all weights are one, none is left.
+    // Adjacent survivors of equal weight need no multiplication between them.
     weighted.sort_by_key(|&(at, log)| (log, at));
     // a*w + b*v + c*u is ((a * w/v + b) * v/u + c) * u.
     let following = weighted.iter().skip(1).map(|&(_, log)| log).chain([0]);
@@ -81,8 +77,7 @@ fn work_out(geometry: Geometry, survivors: &[u8], wanted: u8) -> Recipe {
     Recipe { steps }
 }
 
-/// The weights of the data chunks in each chunk, position by position: k rows of the unit matrix, and m that the
-/// encoder shows.
+/// The generator matrix: k identity rows, followed by m parity rows obtained from the encoder.
 fn rows_of(geometry: Geometry) -> Vec<Vec<GfElement>> {
     let (k, m) = (geometry.k(), geometry.m());
     let mut rows = vec![vec![0; k]; k + m];
@@ -98,7 +93,7 @@ fn rows_of(geometry: Geometry) -> Vec<Vec<GfElement>> {
     rows
 }
 
-/// Arithmetic on single elements, for matrices. Bytes by the million go through the vector engine.
+/// Scalar field arithmetic for matrices. Bulk data uses the SIMD engine.
 struct Field(&'static ExpLog);
 
 impl Field {
@@ -125,7 +120,7 @@ impl Field {
         self.0.exp[self.quotient_log(0, self.log(element)) as usize]
     }
 
-    /// The inverse of a square matrix, by Gauss and Jordan.
+    /// Inverts a square matrix by Gauss-Jordan elimination.
     fn inverse(&self, mut matrix: Vec<Vec<GfElement>>) -> Vec<Vec<GfElement>> {
         let size = matrix.len();
         let mut inverse: Vec<Vec<GfElement>> =
@@ -133,7 +128,7 @@ impl Field {
         for at in 0..size {
             let pivot = (at..size)
                 .find(|&row| matrix[row][at] != 0)
-                .expect("any k chunks determine the data: that is what the code is for");
+                .expect("any k rows of an MDS generator matrix are independent");
             matrix.swap(at, pivot);
             inverse.swap(at, pivot);
             let scale = self.reciprocal(matrix[at][at]);

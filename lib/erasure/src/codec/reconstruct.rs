@@ -1,4 +1,4 @@
-//! Any k chunks to the others, data and parity alike.
+//! Reconstructs data or parity chunks from any k others.
 
 use std::sync::LazyLock;
 
@@ -10,40 +10,37 @@ use reed_solomon_simd::engine::{DefaultEngine, Engine};
 use super::columns::Cursor;
 use super::recipe::{Recipe, recipe};
 
-/// How much of a chunk is mixed at a time: the sum stays in a core's first-level cache while the survivors stream by.
+/// A sum of this size stays in the L1 cache while the survivors are streamed through.
 const COLUMN_BYTES: usize = 16 * 1024;
 
 const UNIT_BYTES: usize = CHUNK_ALIGNMENT as usize;
 
-/// The vector code for this processor with its tables, which take some milliseconds to fill.
+/// The SIMD engine. Building its tables takes a few milliseconds.
 static ENGINE: LazyLock<DefaultEngine> = LazyLock::new(DefaultEngine::new);
 
-/// A chunk that is there, or a run of its bytes.
+/// An available chunk, or a range of it.
 #[derive(Debug, Clone)]
 pub struct Survivor {
-    /// Which position it is.
     pub position: u8,
-    /// Its bytes, in one or more parts.
     pub body: Vec<Bytes>,
 }
 
-/// The chunks at the wanted positions, out of exactly k others.
+/// Reconstructs the wanted positions from exactly k survivors of `bytes` each.
 ///
-/// What goes for whole chunks goes for any run of them that begins and ends at multiples of the chunk alignment: from
-/// the same run of the survivors comes that run of what is wanted. `bytes` is its length.
+/// The survivors may be any aligned range of their chunks; the result is then the same range of the wanted chunks.
 pub fn reconstruct(geometry: Geometry, survivors: &[Survivor], wanted: &[u8], bytes: usize) -> Vec<Bytes> {
-    assert!(bytes.is_multiple_of(UNIT_BYTES), "runs of whole units");
+    assert!(bytes.is_multiple_of(UNIT_BYTES), "length is aligned");
     assert_eq!(survivors.len(), geometry.k(), "exactly as many survivors as there are data chunks");
     for survivor in survivors {
         assert!((survivor.position as usize) < geometry.positions(), "survivors are positions of the stripe");
-        assert_eq!(survivor.body.iter().map(Bytes::len).sum::<usize>(), bytes, "runs of the same length");
+        assert_eq!(survivor.body.iter().map(Bytes::len).sum::<usize>(), bytes, "survivors have equal length");
     }
     let mut positions: Vec<u8> = survivors.iter().map(|survivor| survivor.position).collect();
     positions.sort_unstable();
     assert!(positions.windows(2).all(|pair| pair[0] < pair[1]), "survivors are distinct");
     for position in wanted {
-        assert!((*position as usize) < geometry.positions(), "what is wanted is a position of the stripe");
-        assert!(!positions.contains(position), "what is there need not be reconstructed");
+        assert!((*position as usize) < geometry.positions(), "wanted positions are within the geometry");
+        assert!(!positions.contains(position), "wanted positions are not survivors");
     }
     if geometry.k() == 1 {
         return vec![whole(&survivors[0].body); wanted.len()];
@@ -53,7 +50,7 @@ pub fn reconstruct(geometry: Geometry, survivors: &[Survivor], wanted: &[u8], by
     for survivor in survivors {
         by_position[survivor.position as usize] = Some(Cursor::new(&survivor.body));
     }
-    // Filled column by column: to clear it beforehand would write every byte once more.
+    // Filled column by column. Zeroing it first would write every byte twice.
     let mut mixed: Vec<Vec<u8>> = wanted.iter().map(|_| Vec::with_capacity(bytes)).collect();
     let mut at = 0;
     while at < bytes {
@@ -69,11 +66,11 @@ pub fn reconstruct(geometry: Geometry, survivors: &[Survivor], wanted: &[u8], by
     mixed.into_iter().map(Bytes::from).collect()
 }
 
-/// The next column of one lost chunk, from where the cursors stand. They stay there.
+/// Appends the next column of one lost chunk to `out` without advancing the cursors.
 fn mix(recipe: &Recipe, survivors: &[Option<Cursor<'_>>], bytes: usize, out: &mut Vec<u8>) {
     let begin = out.len();
     for (number, &(position, log)) in recipe.steps.iter().enumerate() {
-        let mut survivor = survivors[position as usize].clone().expect("a recipe names survivors only");
+        let mut survivor = survivors[position as usize].clone().expect("a decode row refers only to survivors");
         if number == 0 {
             survivor.append_to(out, bytes);
         } else {
@@ -87,7 +84,7 @@ fn mix(recipe: &Recipe, survivors: &[Option<Cursor<'_>>], bytes: usize, out: &mu
     }
 }
 
-/// A body in one part; copied only where it has more.
+/// Concatenates the parts, copying only if there are several.
 fn whole(body: &[Bytes]) -> Bytes {
     match body {
         [whole] => whole.clone(),

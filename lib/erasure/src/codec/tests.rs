@@ -1,4 +1,4 @@
-//! Any k of k+m chunks give every other one back, and parity is what it always was.
+//! Tests that any k chunks reconstruct the others, and that the parity never changes.
 
 use cairn_core::Geometry;
 use cairn_core::geometry::POSITIONS_MAX;
@@ -20,7 +20,7 @@ fn whole(body: &[Bytes]) -> Vec<u8> {
     body.concat()
 }
 
-/// The same bytes in pieces of these lengths, over and over.
+/// Splits the bytes into pieces, cycling through the given lengths.
 fn in_pieces(bytes: &Bytes, lengths: &[usize]) -> Vec<Bytes> {
     let (mut rest, mut pieces) = (bytes.clone(), Vec::new());
     for &length in lengths.iter().cycle() {
@@ -40,7 +40,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn any_k_chunks_give_all_others(
+    fn any_k_chunks_reconstruct_the_others(
         geometry in any_geometry(),
         units in prop_oneof![Just(1usize), 2..40usize, 200..600usize],
         seed: u64,
@@ -63,7 +63,7 @@ proptest! {
     }
 
     #[test]
-    fn how_the_bytes_lie_in_memory_makes_no_difference(
+    fn result_does_not_depend_on_buffer_boundaries(
         geometry in any_geometry(),
         units in 1..3000usize,
         lengths in proptest::collection::vec(1..90_000usize, 1..5),
@@ -86,7 +86,7 @@ proptest! {
     }
 
     #[test]
-    fn a_run_of_the_chunks_gives_that_run(
+    fn aligned_range_reconstructs_independently(
         geometry in any_geometry(),
         a in 0..500usize,
         b in 0..500usize,
@@ -109,7 +109,7 @@ proptest! {
 }
 
 #[test]
-fn the_crates_own_decoder_agrees() {
+fn library_decoder_agrees() {
     for (k, m) in [(2, 1), (4, 2), (6, 3), (8, 4), (5, 8), (16, 16)] {
         let (geometry, bytes) = (geometry(k, m), 4096);
         let plain = data(9, k, bytes);
@@ -138,10 +138,9 @@ fn one_data_chunk_is_mirrored_without_a_copy() {
     assert!(encode(geometry(5, 0), 640, &data(3, 5, 640)).is_empty());
 }
 
-/// Parity as it was made from the first release on. Should this ever differ, what lies on drives cannot be decoded any
-/// more: it is a new code, and needs a new number in the chunk head.
+/// If this fails, existing data can no longer be decoded. A different code needs a new number in the chunk header.
 #[test]
-fn parity_stays_the_same_for_ever() {
+fn parity_matches_known_vectors() {
     let bytes = 64 * 1024 + 192;
     let made: Vec<(usize, usize, String)> = KNOWN
         .iter()

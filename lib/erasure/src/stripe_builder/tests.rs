@@ -1,4 +1,4 @@
-//! Extents come back out of a sealed stripe, wherever its chunks end.
+//! Tests of stripe layout.
 
 use cairn_core::stripe::{LARGE_BLOCK_BYTES, PACKED_BLOCK_BYTES};
 use cairn_core::{LogIndex, SessionId};
@@ -30,7 +30,7 @@ fn extent(ordinal: u16, data: Vec<Bytes>) -> StripeExtent {
     }
 }
 
-/// The stripe's data, put together from its data chunks.
+/// Concatenates the data chunks.
 fn data_of(sealed: &SealedStripe) -> Vec<u8> {
     let chunks = &sealed.chunks[..sealed.shape.geometry.k()];
     chunks.iter().flat_map(|chunk| chunk.body.concat()).collect()
@@ -74,7 +74,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
     #[test]
-    fn extents_of_any_size_lie_where_the_stripe_says(
+    fn extents_are_at_reported_offsets(
         k in 1u8..9,
         m in 0u8..4,
         packed: bool,
@@ -96,7 +96,7 @@ proptest! {
 }
 
 #[test]
-fn a_large_extent_is_not_copied() {
+fn large_extent_is_not_copied() {
     let whole = bytes_of(1, 16 * MIB);
     for k in [1, 2, 4, 8] {
         let large = extent(0, vec![whole.clone()]);
@@ -109,12 +109,12 @@ fn a_large_extent_is_not_copied() {
             assert_eq!(chunk.body[0].as_ptr(), whole[position * chunk_bytes..].as_ptr());
             assert_eq!(chunk.body.len(), 1 + usize::from(position == k as usize - 1), "only the last has a tail");
         }
-        assert!(sealed.shape.data_bytes() - (16 * MIB as u64) < 1024, "and nothing is wasted");
+        assert!(sealed.shape.data_bytes() - (16 * MIB as u64) < 1024, "padding is small");
     }
 }
 
 #[test]
-fn packed_extents_of_whole_blocks_begin_where_blocks_do() {
+fn block_sized_extents_are_block_aligned() {
     let extents: Vec<StripeExtent> = (0..64).map(|at| extent(at, vec![bytes_of(at.into(), 4096)])).collect();
     let mut builder = builder(4, 2, PACKED_BLOCK_BYTES);
     extents.iter().for_each(|extent| builder.push(extent.clone()));
@@ -123,20 +123,20 @@ fn packed_extents_of_whole_blocks_begin_where_blocks_do() {
     for place in &sealed.extents {
         let runs: Vec<_> = sealed.shape.runs(place.offset..place.offset + place.length).collect();
         assert_eq!(runs.len(), 1, "a small read touches one drive");
-        assert_eq!(runs[0].range.start % PACKED_BLOCK_BYTES, 0, "and one block");
+        assert_eq!(runs[0].range.start % PACKED_BLOCK_BYTES, 0, "a small read touches one block");
     }
-    assert!(sealed.chunks.iter().all(|chunk| chunk.body.len() == 1), "many small slices are gathered");
+    assert!(sealed.chunks.iter().all(|chunk| chunk.body.len() == 1), "small slices are coalesced");
 }
 
 #[test]
-fn a_stripe_takes_what_it_has_room_for() {
+fn builder_enforces_capacity_limits() {
     let small = |ordinal: u16| extent(ordinal, vec![Bytes::from_static(b"x")]);
     let mut full = builder(2, 1, PACKED_BLOCK_BYTES);
     for ordinal in 0..STRIPE_EXTENTS_MAX as u16 {
         assert!(full.takes(&small(ordinal)));
         full.push(small(ordinal));
     }
-    assert!(!full.takes(&small(2000)), "no more extents than a stripe may have");
+    assert!(!full.takes(&small(2000)), "the extent count is limited");
     assert_eq!((full.len(), full.extent_bytes()), (STRIPE_EXTENTS_MAX, STRIPE_EXTENTS_MAX as u64));
     full.seal();
 
@@ -145,12 +145,12 @@ fn a_stripe_takes_what_it_has_room_for() {
     assert!(narrow.takes(&large), "the largest extent fits every geometry");
     narrow.push(large);
     let half = extent(1, vec![bytes_of(2, 8 * MIB)]);
-    assert!(!narrow.takes(&half), "no chunk is longer than chunks may be");
+    assert!(!narrow.takes(&half), "the chunk length is limited");
     narrow.seal();
 }
 
 #[test]
-fn another_attempt_has_the_same_bytes_under_its_own_checksums() {
+fn new_attempt_has_same_data_and_new_checksums() {
     let mut builder = builder(2, 1, PACKED_BLOCK_BYTES);
     builder.push(extent(0, vec![bytes_of(1, 10_000)]));
     let sealed = builder.seal();
@@ -163,6 +163,6 @@ fn another_attempt_has_the_same_bytes_under_its_own_checksums() {
 
 #[test]
 #[should_panic(expected = "at least one extent")]
-fn an_empty_stripe_is_not_sealed() {
+fn building_empty_stripe_panics() {
     builder(2, 1, PACKED_BLOCK_BYTES).seal();
 }

@@ -1,18 +1,18 @@
-//! Going through a range in order while a drive is away, without reading anything twice.
+//! Read-ahead for sequential degraded reads.
 //!
-//! A lost chunk is made of the same columns of k others. Most of those are data that whoever reads on wants as well, sooner or
-//! later: chunk by chunk they would be read and checked once for themselves and once more for what is lost. So the same column of
-//! all chunks that are still wanted is taken at once, and what is not asked for yet is kept:
+//! A lost chunk is decoded from the same columns of k others, most of which hold data that a sequential reader also
+//! needs. Reading chunk by chunk would fetch and verify them twice. Instead, each step reads one column of all
+//! remaining chunks and buffers what was not yet requested:
 //!
 //! ```text
-//! chunk 0   |==#--------|     asked for
+//! chunk 0   |==#--------|     requested
 //! chunk 1   |--#--------|  \
-//! chunk 2   |--x--------|   } kept until it is asked for; x is lost, and made of the others
+//! chunk 2   |--x--------|   } buffered until requested; x is lost and decoded
 //! chunk 3   |--#--------|  /
-//! parity 0  |--#--------|     read for what is lost, and not kept
+//! parity 0  |--#--------|     read for decoding, not buffered
 //! ```
 //!
-//! What is kept grows up to all but the first chunk of the range, so it takes memory that whoever asks has to have.
+//! The buffer can grow to the whole range except its first chunk. The caller must reserve that memory.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,15 +23,15 @@ use cairn_core::stripe::{ChunkRun, StripeShape};
 use super::{CHECKED_HERE_BYTES_MAX, ReadStripeError, StripeReader};
 use crate::stripe_places::StripePlaces;
 
-/// What a reader who goes through a range in order has of it and was not asked for yet. One for each range, empty at first.
+/// Data that was read but not yet requested. Use a new one for each range.
 #[derive(Debug, Default)]
 pub struct Ahead {
-    /// By position and first byte; none of them overlap.
+    /// Keyed by position and offset. Pieces do not overlap.
     pieces: BTreeMap<(u8, u32), Bytes>,
 }
 
 impl Ahead {
-    /// Takes what is here of these runs, from their beginning to the first gap.
+    /// Removes and returns the buffered prefix of these ranges.
     fn take(&mut self, runs: impl Iterator<Item = ChunkRun>) -> Vec<Bytes> {
         let mut taken = Vec::new();
         for ChunkRun { position, range } in runs {
@@ -49,8 +49,8 @@ impl Ahead {
         taken
     }
 
-    /// What is read next for a range whose first byte is not here: the same column of all its chunks, so wide at most, and as far
-    /// as nothing of it is here.
+    /// The next column to read for a range whose first byte is not buffered: at most `width` bytes of each chunk,
+    /// ending where buffered data begins.
     fn column(&self, shape: StripeShape, range: Range<u64>, width: u64) -> Vec<ChunkRun> {
         let wide = (shape.step_end(range.start, width) - range.start) as u32;
         let mut runs: Vec<ChunkRun> = shape.runs(range).collect();
@@ -68,10 +68,10 @@ impl Ahead {
 }
 
 impl StripeReader {
-    /// How many bytes an [`Ahead`] for this range comes to hold. None where it would be of no use: all drives of the range
-    /// answer, as far as is known, or one chunk has all of it.
+    /// The peak size of a [`ReadAhead`] for this range. `None` if read-ahead would not help, because the range is in
+    /// one chunk or all its drives appear healthy.
     pub fn ahead_bytes(&self, stripe: &StripePlaces, range: Range<u64>) -> Option<u64> {
-        // Those that are read around most likely: their drives are away, or late again and again.
+        // Positions that will probably be decoded: their drives are unavailable or repeatedly slow.
         let passed_over = self.away.of(stripe) | self.paces.shunned(stripe, 0);
         if passed_over == 0 {
             return None;
@@ -86,8 +86,7 @@ impl StripeReader {
         (bytes > 0 && passed_over & wanted != 0).then_some(bytes)
     }
 
-    /// The next bytes of a range that is gone through in order, from its beginning: at least one, and at most `most`. The next
-    /// call asks for what is left of the range then.
+    /// Reads the first 1 to `most` bytes of `range`. Call again with the rest of the range.
     pub async fn read_on(
         &self,
         stripe: &StripePlaces,
@@ -108,7 +107,7 @@ impl StripeReader {
         if !here.is_empty() {
             return Ok(here);
         }
-        // As much of k chunks as is checked and decoded while it is in the caches nearest to the core.
+        // Limit the k columns to what can be verified and decoded in the CPU cache.
         let width = most.min((CHECKED_HERE_BYTES_MAX / shape.geometry.k()) as u64);
         let runs = ahead.column(shape, range, width);
         let read = Box::pin(self.gather(stripe, runs.clone(), None)).await?;

@@ -1,7 +1,7 @@
-//! Drives that could not be asked when somebody last wanted to read from them.
+//! Tracks the drives whose most recent read failed as unavailable.
 //!
-//! Nobody passes them over for that, or nobody would learn that they are back. But who goes through a range in order prepares for
-//! it: see `ahead`.
+//! Reads still try these drives, since that is how their return is detected. The set only decides whether to use
+//! read-ahead.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,16 +11,16 @@ use cairn_core::{ChunkError, DriveId};
 
 use crate::stripe_places::StripePlaces;
 
-/// Which drives are away. One for each reader and its clones.
+/// Shared by a reader and its clones.
 #[derive(Debug, Default)]
 pub(super) struct Away {
     drives: RwLock<BTreeSet<DriveId>>,
-    /// How many they are: while it is none, nobody looks for each drive.
+    /// The size of the set. Zero lets readers skip the lock.
     count: AtomicUsize,
 }
 
 impl Away {
-    /// A drive has answered a read, or failed it like this.
+    /// Records the result of a read.
     pub(super) fn heard(&self, drive: DriveId, error: Option<&ChunkError>) {
         let is_away = matches!(error, Some(ChunkError::Unavailable(..)));
         if is_away == self.contains(drive) {
@@ -40,7 +40,7 @@ impl Away {
             && self.drives.read().unwrap_or_else(PoisonError::into_inner).contains(&drive)
     }
 
-    /// The positions of a stripe whose drives are away, a bit for each.
+    /// The bitmask of a stripe's positions that are on unavailable drives.
     pub(super) fn of(&self, stripe: &StripePlaces) -> u32 {
         let places = stripe.positions.iter().enumerate();
         places.filter(|(_, place)| self.contains(place.drive)).fold(0u32, |all, (at, _)| all | 1 << at)

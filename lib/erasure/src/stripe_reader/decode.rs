@@ -1,15 +1,15 @@
-//! Around a chunk that failed: the same columns of k others give its bytes back.
+//! Degraded reads: decodes a range of a failed chunk from the same columns of k others.
 //!
 //! ```text
 //!              a     b
-//! chunk 0   |--#######------|     lost; [a, b) is wanted of it
+//! chunk 0   |--#######------|     lost; [a, b) is requested
 //! chunk 1   |--=======------|  \
 //! chunk 2   |--=======------|   } the same columns of any k others
 //! parity 0  |--=======------|  /
 //! ```
 //!
-//! A chunk that failed is not asked again, with one exception. Where damage is scattered, too few chunks may be whole
-//! over a long run although every single row of blocks has enough of them; then the run is gone through row by row.
+//! A failed chunk is not read again, with one exception: scattered corruption can leave fewer than k chunks intact over
+//! a long range although every row of blocks has k. The range is then decoded row by row.
 
 use std::ops::Range;
 use std::task::Poll;
@@ -26,14 +26,14 @@ use super::{CHECKED_HERE_BYTES_MAX, ReadStripeError, StripeReader};
 use crate::codec::{Survivor, reconstruct};
 use crate::stripe_places::{PositionFault, StripePlaces};
 
-/// Lost chunks of which the same columns are wanted.
+/// Lost chunks that are decoded together over the same columns.
 struct Group {
     columns: Range<u32>,
     positions: Vec<u8>,
 }
 
 impl StripeReader {
-    /// Goes on with a read of which some runs have failed, or are late.
+    /// Completes a read in which some chunks failed or are slow.
     pub(super) async fn read_around(
         &self,
         stripe: &StripePlaces,
@@ -57,17 +57,17 @@ impl StripeReader {
             runs.push(run);
         }
         for group in groups(lost) {
-            let made = self.columns(stripe, &mut survey, group.columns.clone(), &group.positions).await?;
+            let made = self.decode_columns(stripe, &mut survey, group.columns.clone(), &group.positions).await?;
             for (position, bytes) in group.positions.into_iter().zip(made) {
                 survey.hold(position, group.columns.clone(), bytes);
             }
         }
-        let held = |run: ChunkRun| survey.held(run.position).expect("read or made above").slice(run.range);
+        let held = |run: ChunkRun| survey.held(run.position).expect("read or decoded above").slice(run.range);
         Ok(runs.into_iter().map(held).collect())
     }
 
-    /// Makes columns of chunks that failed, out of others.
-    pub(super) async fn columns(
+    /// Decodes columns of the wanted chunks, falling back to row-by-row decoding.
+    pub(super) async fn decode_columns(
         &self,
         stripe: &StripePlaces,
         survey: &mut Survey,
@@ -87,7 +87,7 @@ impl StripeReader {
         }
     }
 
-    /// The last resort. Every row of blocks is read for itself, of every chunk that may have it.
+    /// The last resort: handles each row of blocks separately, using every chunk that may have it intact.
     async fn row_by_row(
         &self,
         stripe: &StripePlaces,
@@ -108,8 +108,8 @@ impl StripeReader {
         Ok(made.into_iter().map(BytesMut::freeze).collect())
     }
 
-    /// One row of blocks of the wanted chunks: read where only other blocks of a chunk are known to be damaged, decoded
-    /// where not.
+    /// Returns one row of blocks of the wanted chunks. A chunk that is corrupt elsewhere is read first, and decoded
+    /// only if that fails.
     async fn row(
         &self,
         stripe: &StripePlaces,
@@ -144,7 +144,7 @@ impl StripeReader {
         Ok(wanted.iter().map(held).collect())
     }
 
-    /// Decodes columns of the wanted chunks from any k others of which nothing bad is known.
+    /// Decodes columns of the wanted chunks from any k others that have not failed.
     async fn decode(
         &self,
         stripe: &StripePlaces,
@@ -156,8 +156,8 @@ impl StripeReader {
         let mut candidates: Vec<u8> = (0..geometry.positions() as u8)
             .filter(|position| !wanted.contains(position) && !survey.failed(*position))
             .collect();
-        // What is here already costs nothing, who is shunned comes last, and data comes before parity for want of a better
-        // reason.
+        // Prefer chunks that are already in memory, then drives that are not slow, then data over parity (an arbitrary
+        // choice).
         let shunned = self.paces.shunned(stripe, 0);
         candidates.sort_by_key(|&position| (survey.held(position).is_none(), shunned >> position & 1, position));
         let mut candidates = candidates.into_iter();
@@ -175,12 +175,12 @@ impl StripeReader {
                 Some(Ok(survivor)) => survivors.push(survivor),
                 Some(Err((position, error))) => self.note(stripe, survey, position, error),
                 None => {
-                    let another = candidates.next().expect("only where there is one more is anybody late");
+                    let another = candidates.next().expect("a read times out only if a candidate remains");
                     reads.push(self.survivor(stripe, another, columns.clone(), survey.held(another).cloned()));
                 }
             }
         }
-        // Who is late keeps no place in any line from here on.
+        // Cancel the slow reads, so that they leave any queues.
         drop(reads);
         let (wanted, bytes) = (wanted.to_vec(), columns.len());
         let decoding = move || reconstruct(geometry, &survivors, &wanted, bytes);
@@ -190,14 +190,14 @@ impl StripeReader {
         }
     }
 
-    /// The next answer; none where all are late and somebody else could be asked as well.
+    /// Waits for the next read to finish. Returns `None` after the hedge delay if another candidate exists.
     async fn next_in_time<R: Future>(
         &self,
         reads: &mut FuturesUnordered<R>,
         bytes: usize,
         others: bool,
     ) -> Option<R::Output> {
-        // What is here at once costs no look at a clock.
+        // An immediate result needs no timer.
         if let Poll::Ready(read) = futures::poll!(reads.next()) {
             return Some(read.expect("some are still being read"));
         }
@@ -209,7 +209,7 @@ impl StripeReader {
         Some(read.expect("some are still being read"))
     }
 
-    /// Columns of one chunk: what is held of them, and the rest read.
+    /// Returns columns of one chunk, reading only the part that is not in memory.
     async fn survivor(
         &self,
         stripe: &StripePlaces,
@@ -238,7 +238,7 @@ impl StripeReader {
         Ok(Survivor { position, body })
     }
 
-    /// Notes a fault, and reports it when it is the read's first of that position.
+    /// Records a fault, and reports it if it is this read's first for the position.
     pub(super) fn note(&self, stripe: &StripePlaces, survey: &mut Survey, position: u8, error: ChunkError) {
         let fault = fault(stripe, position, error);
         if survey.fail(fault.clone()) {
@@ -246,7 +246,7 @@ impl StripeReader {
         }
     }
 
-    /// Reports a fault that no survey has met, when it is the read's first of that position.
+    /// Like [`Self::record_fault`], for a fault that is not part of a [`ReadState`].
     pub(super) fn report(&self, stripe: &StripePlaces, noted: &Noted, position: u8, error: &ChunkError) {
         if noted.is_news(position) {
             self.faults.report(stripe.id, position, stripe.positions[position as usize].drive, error);
@@ -267,8 +267,8 @@ fn too_few(stripe: &StripePlaces, survey: &Survey) -> ReadStripeError {
     }
 }
 
-/// Lost runs in groups of common columns: where they overlap the survivors are read once. Runs that have nothing in
-/// common, as the end of one chunk and the beginning of the next, are not joined, for all between them would be read.
+/// Groups overlapping lost ranges, so that their survivors are read once. Disjoint ranges, such as the end of one chunk
+/// and the start of the next, stay separate to avoid reading everything between them.
 fn groups(mut lost: Vec<ChunkRun>) -> Vec<Group> {
     lost.sort_by_key(|run| run.range.start);
     let mut groups: Vec<Group> = Vec::new();

@@ -1,13 +1,13 @@
-//! Waiting for runs, and not for ever: where a drive is late, the others are asked for its bytes, and whoever is first wins.
+//! Hedged reads: if a drive is slow, its data is also decoded from the other chunks, and the first result wins.
 //!
 //! ```text
-//! runs side by side --all here--------------------------------------------> bytes
-//!        |--------- one failed ------> read around it --------------------> bytes
-//!        +--------- one is late -----> read around it, beside it ----first> bytes
-//!                                         (a shunned drive is not asked at all while the others can give its bytes)
+//! concurrent reads --all succeed-------------------------------------------> bytes
+//!        |--------- one fails -------> degraded read ----------------------> bytes
+//!        +--------- one is slow -----> degraded read in parallel --first---> bytes
+//!                                      (an avoided drive is read only if the degraded read fails)
 //! ```
 //!
-//! A drive that is late has done nothing wrong: nobody reports it to whoever repairs.
+//! Slowness is not a fault and is not reported for repair.
 
 use std::pin::Pin;
 use std::task::Poll;
@@ -24,14 +24,13 @@ use super::survey::Noted;
 use super::{ReadStripeError, StripeReader};
 use crate::stripe_places::StripePlaces;
 
-/// What became of a run until now.
+/// The state of the read of one chunk range.
 #[derive(Debug, Clone)]
 pub(super) enum Outcome {
-    /// Its bytes are here, every block checked.
+    /// The data was read and verified.
     Here(Bytes),
-    /// Its chunk cannot give them.
     Failed(ChunkError),
-    /// Nobody has answered yet, or was asked.
+    /// The read has not finished or was not started.
     Late,
 }
 
@@ -41,14 +40,14 @@ impl From<Result<Bytes, ChunkError>> for Outcome {
     }
 }
 
-/// A run that is being read, with its place among the others.
+/// A read in progress, which yields its index and result.
 type Fetch<'a> = BoxFuture<'a, (usize, Result<Bytes, ChunkError>)>;
 
-/// A read that goes on around those who are late.
+/// A degraded read that races the slow reads.
 type Around<'a> = Pin<Box<dyn Future<Output = Result<Vec<Bytes>, ReadStripeError>> + Send + 'a>>;
 
 impl StripeReader {
-    /// The bytes of all runs. The first one may have been asked for already.
+    /// Reads all ranges, hedging if necessary. `first` is a read of the first range that has already started.
     pub(super) async fn gather<'a>(
         &'a self,
         stripe: &'a StripePlaces,
@@ -78,12 +77,12 @@ impl StripeReader {
             let outcomes = runs.iter().cloned().zip(outcomes.iter().cloned()).collect();
             Some(Box::pin(self.read_around(stripe, outcomes, noted.clone())))
         };
-        // What the kernel remembers is here at once, and costs no look at a clock.
+        // A page cache hit completes immediately and needs no timer.
         while let Poll::Ready(Some((at, fetched))) = futures::poll!(fetches.next()) {
             outcomes[at] = fetched.into();
         }
         let mut around = if unasked.is_empty() { None } else { beside(&outcomes) };
-        // Once they have failed, the others have nothing more to give; who is late is waited for.
+        // If the hedge fails, it is not repeated, and the slow reads are awaited.
         let (mut hopeless, mut look) = (false, began + self.paces.patience(bytes));
         let mut told = false;
         while fetches.len() + unasked.len() > 0 {
@@ -95,9 +94,9 @@ impl StripeReader {
                     }
                     outcomes[at] = fetched.into();
                 }
-                read = async { around.as_mut().expect("only while there is one").await }, if around.is_some() => {
+                read = async { around.as_mut().expect("guarded by is_some").await }, if around.is_some() => {
                     if read.is_ok() {
-                        // What failed meanwhile was not seen by the read that has won.
+                        // The hedge did not see faults that occurred after it started.
                         for (run, outcome) in runs.iter().zip(outcomes) {
                             if let Outcome::Failed(error) = outcome {
                                 self.report(stripe, &noted, run.position, &error);

@@ -1,15 +1,15 @@
-//! How soon drives answer readers, and which of them is not worth waiting for.
+//! Decides when to hedge a read and which slow drives to avoid.
 //!
 //! ```text
-//! each drive's recent p95 -> the middle of all drives', twice -> patience: whoever takes longer is late
+//! each drive's recent p95 -> twice the median over all drives -> hedge delay: a slower read is late
 //!
-//! trusted --late several times in a row--> shunned: read around for a while, then asked by one reader
-//!    ^                                        |  ^
-//!    +-------------- answers in time ---------+  +--- late again: for twice as long
+//! normal --late several times in a row--> avoided: bypassed for a period, then probed by one read
+//!    ^                                       |  ^
+//!    +------------ responds in time ---------+  +--- late again: the period doubles
 //! ```
 //!
-//! The middle, and not a drive's own pace, says what is late: a drive that is always slow would never be late by its own
-//! measure, and where all are slow, because all share a device that is busy, none is.
+//! The delay comes from the median drive, not from each drive's own history. A drive that is always slow is therefore
+//! late, while drives that are all slow because they share a busy device are not.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -22,36 +22,34 @@ use tokio::time::Instant;
 
 use crate::stripe_places::StripePlaces;
 
-/// Nobody is late before this: a disk that moves its head takes as long, and reading around costs k reads.
+/// A disk seek takes this long, and a hedge costs k reads.
 const PATIENCE_MIN: Duration = Duration::from_millis(10);
 
-/// Whoever takes longer than this is late, whatever is usual.
 const PATIENCE_MAX: Duration = Duration::from_secs(2);
 
-/// What is waited while nothing is known yet.
+/// The delay before any latency has been measured.
 const PATIENCE_FIRST: Duration = Duration::from_millis(200);
 
-/// Longer reads are a kind of their own: they take longer on the best of drives.
+/// Longer reads are tracked separately, because they are slower on any drive.
 const SHORT_BYTES_MAX: usize = 256 * 1024;
 
-/// Patience is worked out anew after so many answers: it takes some microseconds for each drive.
+/// The delay is recomputed after this many responses. That takes a few microseconds per drive.
 const ANSWERS_BETWEEN: u64 = 64;
 
-/// So many answers allow for one read more around a late drive, so that a moment in which everything is slow is not made
-/// worse by reading everything k times.
+/// This many responses earn one hedge token, so that general slowness is not amplified by reading everything k times.
 const ANSWERS_FOR_ONE: u64 = 16;
 
-/// How many such reads are allowed at once after a quiet time.
+/// The capacity of the hedge token bucket.
 const ALLOWED_MAX: u64 = 32;
 
-/// From so many late answers in a row on a drive is shunned.
+/// A drive is avoided after this many consecutive late reads.
 const LATE_MAX: u32 = 5;
 
-/// For how long at first, and at most.
+/// The initial and maximum period for which a drive is avoided.
 const SHUNNED_FIRST: Duration = Duration::from_secs(1);
 const SHUNNED_MAX: Duration = Duration::from_secs(60);
 
-/// What is known of all drives. One for each reader and its clones.
+/// Shared by a reader and its clones.
 #[derive(Debug)]
 pub(super) struct Paces {
     drives: RwLock<BTreeMap<DriveId, Arc<Pace>>>,
@@ -59,7 +57,7 @@ pub(super) struct Paces {
     patience: [AtomicU64; 2],
     answers: AtomicU64,
     allowed: AtomicU64,
-    /// How many drives are shunned: while it is none, nobody looks at each drive.
+    /// The number of avoided drives. Zero lets readers skip the per-drive checks.
     shunned: AtomicUsize,
 }
 
@@ -103,7 +101,7 @@ impl Pace {
         self.standing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether it is to be read around now. When its time has passed, one of those who want something of it asks it.
+    /// Whether to bypass the drive now. After the period ends, the first read that needs the drive probes it.
     fn is_shunned(&self, now: Instant, wanted: bool) -> bool {
         match &mut self.standing().shunned {
             None => false,
@@ -119,13 +117,13 @@ impl Pace {
 }
 
 impl Paces {
-    /// How long a read of so many bytes may take before it is late.
+    /// How long a read of this size may take before it is hedged.
     pub fn patience(&self, bytes: usize) -> Duration {
         Duration::from_micros(self.patience[kind(bytes)].load(Ordering::Relaxed))
     }
 
-    /// The positions of a stripe whose drives are shunned, a bit for each. None where they are more than the stripe can do
-    /// without. Of those that are `wanted`, one that is due to be asked again is not among them, for this caller alone.
+    /// The bitmask of a stripe's positions on avoided drives, or 0 if there are more than m. A `wanted` position that
+    /// is due for a probe is omitted for this caller only.
     pub fn shunned(&self, stripe: &StripePlaces, wanted: u32) -> u32 {
         if self.shunned.load(Ordering::Relaxed) == 0 {
             return 0;
@@ -137,7 +135,7 @@ impl Paces {
         if shunned.count_ones() as usize > stripe.shape.geometry.m() { 0 } else { shunned }
     }
 
-    /// A drive has answered a read that had to wait.
+    /// Records a response that was not immediate.
     pub fn answered(&self, drive: DriveId, bytes: usize, took: Duration) {
         let pace = self.of(drive);
         pace.took[kind(bytes)].record(took);
@@ -145,13 +143,13 @@ impl Paces {
             let was = std::mem::take(&mut *pace.standing());
             if was.shunned.is_some() {
                 self.shunned.fetch_sub(1, Ordering::Relaxed);
-                tracing::info!(%drive, "a drive answers in time again");
+                tracing::info!(%drive, "drive is no longer slow; reads use it again");
             }
         }
         let answers = self.answers.fetch_add(1, Ordering::Relaxed) + 1;
         if answers.is_multiple_of(ANSWERS_FOR_ONE) {
             let more = |allowed: u64| (allowed < ALLOWED_MAX).then_some(allowed + 1);
-            // Where it is full already there is nothing to add.
+            // An error means that the bucket is full.
             let _full = self.allowed.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
         }
         if answers.is_multiple_of(ANSWERS_BETWEEN) {
@@ -159,7 +157,7 @@ impl Paces {
         }
     }
 
-    /// A drive has not answered in time. What it will take in the end nobody may wait for, so what it took until now counts.
+    /// Records a late read. It may be cancelled before it finishes, so the time so far is used as its latency.
     pub fn late(&self, drive: DriveId, bytes: usize, took: Duration) {
         let pace = self.of(drive);
         pace.took[kind(bytes)].record(took);
@@ -170,14 +168,14 @@ impl Paces {
             None if standing.late_in_a_row < LATE_MAX => return,
             None => {
                 self.shunned.fetch_add(1, Ordering::Relaxed);
-                tracing::warn!(%drive, ?took, "a drive is late again and again: it is read around for now");
+                tracing::warn!(%drive, latency = ?took, "drive is repeatedly slow; its data is temporarily reconstructed from other drives");
                 SHUNNED_FIRST
             }
         };
         standing.shunned = Some(Shunned { until: Instant::now() + term, term });
     }
 
-    /// Whether one more read around a late drive is allowed now; it is counted as done.
+    /// Takes a hedge token if one is available.
     pub fn allows(&self) -> bool {
         let less = |allowed: u64| allowed.checked_sub(1);
         self.allowed.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
@@ -227,20 +225,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_late_is_what_most_drives_are_not() {
+    fn hedge_delay_follows_median_drive() {
         let paces = Paces::default();
         assert_eq!(paces.patience(1), PATIENCE_FIRST);
         answers(&paces, 0..6, Duration::from_micros(300));
         assert_eq!(paces.patience(4096), PATIENCE_MIN);
-        assert_eq!(paces.patience(4 << 20), PATIENCE_FIRST, "of long reads nothing is known yet");
+        assert_eq!(paces.patience(4 << 20), PATIENCE_FIRST, "long reads have no samples yet");
         answers(&paces, 0..2, Duration::from_millis(500));
-        assert_eq!(paces.patience(4096), PATIENCE_MIN, "two that are slow change nothing for the others");
+        assert_eq!(paces.patience(4096), PATIENCE_MIN, "two slow drives do not change the delay");
         answers(&paces, 0..6, Duration::from_millis(500));
-        assert!(paces.patience(4096) >= Duration::from_millis(900), "where all are slow none is late");
+        assert!(paces.patience(4096) >= Duration::from_millis(900), "the delay grows when all drives are slow");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_drive_that_is_late_again_and_again_is_shunned_and_asked_once_in_a_while() {
+    async fn slow_drive_is_avoided_and_probed_periodically() {
         let (paces, stripe) = (Paces::default(), stripe());
         for _ in 1..LATE_MAX {
             paces.late(DriveId(2), 4096, PATIENCE_FIRST);
@@ -249,17 +247,17 @@ mod tests {
         paces.late(DriveId(2), 4096, PATIENCE_FIRST);
         assert_eq!(paces.shunned(&stripe, 0b100), 0b100);
         tokio::time::advance(SHUNNED_FIRST).await;
-        assert_eq!(paces.shunned(&stripe, 0b100), 0, "one asks it");
-        assert_eq!(paces.shunned(&stripe, 0b100), 0b100, "and no other does meanwhile");
+        assert_eq!(paces.shunned(&stripe, 0b100), 0, "one read probes the drive");
+        assert_eq!(paces.shunned(&stripe, 0b100), 0b100, "other reads still avoid it");
         paces.late(DriveId(2), 4096, PATIENCE_FIRST);
         tokio::time::advance(SHUNNED_FIRST).await;
-        assert_eq!(paces.shunned(&stripe, 0b100), 0b100, "for twice as long");
+        assert_eq!(paces.shunned(&stripe, 0b100), 0b100, "the period doubles");
         paces.answered(DriveId(2), 4096, Duration::from_millis(1));
         assert_eq!(paces.shunned(&stripe, 0b100), 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_more_are_shunned_than_a_stripe_can_do_without() {
+    async fn at_most_m_drives_are_avoided() {
         let (paces, stripe) = (Paces::default(), stripe());
         for drive in 0..3 {
             (0..LATE_MAX).for_each(|_| paces.late(DriveId(drive), 4096, PATIENCE_FIRST));
@@ -268,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_around_the_late_are_a_small_part_of_all() {
+    fn hedges_are_rate_limited() {
         let paces = Paces::default();
         assert_eq!((0..100).filter(|_| paces.allows()).count() as u64, ALLOWED_MAX);
         answers(&paces, 0..1, Duration::from_millis(1));

@@ -1,4 +1,4 @@
-//! Any range after any m losses, and what healthy reads do not touch.
+//! Tests of healthy and degraded reads.
 
 use cairn_core::stripe::{LARGE_BLOCK_BYTES, PACKED_BLOCK_BYTES};
 use cairn_core::{BucketId, ExtentId, Geometry, ObjectKey};
@@ -13,13 +13,13 @@ use crate::testing::{DriveFault, FaultLog, MemoryDrives, bytes_of};
 mod in_order;
 mod late;
 
-/// A written stripe of one or more extents, and everything around it.
+/// A stripe written to in-memory drives.
 struct Fixture {
     memory: MemoryDrives,
     faults: Arc<FaultLog>,
     reader: StripeReader,
     places: StripePlaces,
-    /// The extents' bytes, one after the other.
+    /// The concatenated extents.
     data: Bytes,
 }
 
@@ -82,7 +82,7 @@ impl Fixture {
         }
     }
 
-    /// Reports since the last call, by position.
+    /// The positions reported since the last call.
     fn reported(&self) -> Vec<u8> {
         let mut positions: Vec<u8> = self.faults.take().into_iter().map(|(_, position, ..)| position).collect();
         positions.sort_unstable();
@@ -104,7 +104,7 @@ fn any_harm() -> impl Strategy<Value = Harm> {
     prop_oneof![Just(Missing), Just(FirstBlock), Just(LastBlock), Just(Unavailable), Just(Disconnected)]
 }
 
-/// Lengths around every boundary: of units, blocks and chunks.
+/// Lengths near unit, block and chunk boundaries.
 fn any_length() -> impl Strategy<Value = usize> {
     let around = |at: usize| at.saturating_sub(70).max(1)..at + 70;
     prop_oneof![
@@ -123,7 +123,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn any_range_is_read_after_any_m_losses(
+    fn any_range_is_readable_after_m_losses(
         geometry in prop_oneof![
             Just("1+0"), Just("1+1"), Just("1+2"), Just("2+1"), Just("2+2"), Just("4+2"), Just("6+3"), Just("8+4"),
         ],
@@ -161,7 +161,7 @@ proptest! {
     }
 
     #[test]
-    fn any_chunk_is_made_anew_from_any_k_others(
+    fn any_chunk_is_rebuilt_from_k_others(
         geometry in prop_oneof![Just("1+1"), Just("2+1"), Just("2+2"), Just("4+2"), Just("6+3")],
         length in any_length(),
         order in proptest::collection::vec(any::<u32>(), 12),
@@ -198,18 +198,18 @@ fn reads(stripe: &Fixture) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn a_small_healthy_read_touches_one_block_of_one_drive() {
+fn small_healthy_read_touches_one_block() {
     let stripe = Fixture::new("4+2", PACKED_BLOCK_BYTES, &[4096; 64]);
     assert_eq!(stripe.read(4096 * 20..4096 * 21).unwrap(), stripe.data[4096 * 20..4096 * 21]);
     let touched: Vec<(u64, u64)> = reads(&stripe).into_iter().filter(|read| read.0 > 0).collect();
     assert_eq!(touched, [(1, 4096)]);
     assert!(stripe.read(5..5).unwrap().is_empty());
-    assert!(reads(&stripe).iter().all(|read| read.0 == 0), "nothing is read for nothing");
+    assert!(reads(&stripe).iter().all(|read| read.0 == 0), "an empty range causes no I/O");
     assert!(stripe.reported().is_empty());
 }
 
 #[test]
-fn a_small_degraded_read_touches_the_same_block_of_k_others() {
+fn small_degraded_read_touches_one_block_of_k_chunks() {
     let stripe = Fixture::new("4+2", PACKED_BLOCK_BYTES, &[4096; 64]);
     stripe.fail(1, Harm::Missing);
     assert_eq!(stripe.read(4096 * 20..4096 * 21).unwrap(), stripe.data[4096 * 20..4096 * 21]);
@@ -219,32 +219,32 @@ fn a_small_degraded_read_touches_the_same_block_of_k_others() {
 }
 
 #[test]
-fn a_chunk_that_failed_is_not_asked_again() {
+fn failed_chunk_is_not_read_again() {
     let stripe = Fixture::new("4+2", PACKED_BLOCK_BYTES, &[200_000]);
     stripe.fail(0, Harm::Missing);
     stripe.fail(1, Harm::Missing);
-    // The end of one chunk and the beginning of the next: two decodings that have no column in common.
+    // The end of one chunk and the start of the next have no column in common, so they are decoded separately.
     let middle = u64::from(stripe.places.shape.chunk_bytes);
     assert_eq!(stripe.read(middle - 100..middle + 100).unwrap(), stripe.data[middle as usize - 100..][..200]);
     let reads = reads(&stripe);
     assert_eq!((reads[0].0, reads[1].0), (1, 1));
-    assert_eq!(reads[2..].iter().map(|read| read.0).sum::<u64>(), 2 * 4, "and no more than the two rows is read");
+    assert_eq!(reads[2..].iter().map(|read| read.0).sum::<u64>(), 2 * 4, "only the two rows are read");
     assert_eq!(stripe.reported(), [0, 1]);
 }
 
 #[test]
-fn a_long_degraded_read_reads_nothing_twice() {
+fn long_degraded_read_reads_nothing_twice() {
     let stripe = Fixture::new("4+2", LARGE_BLOCK_BYTES, &[4_000_000]);
     stripe.fail(2, Harm::Missing);
     assert_eq!(stripe.read(0..4_000_000).unwrap(), stripe.data);
     let read: u64 = reads(&stripe).iter().map(|read| read.1).sum();
     let chunk = u64::from(stripe.places.shape.chunk_bytes);
-    // The last data chunk's tail holds the table of contents, which the reader did not ask for and the decoder needs.
+    // The decoder also needs the end of the last data chunk, which holds the table of contents.
     assert!(read <= 4 * chunk + 2 * u64::from(LARGE_BLOCK_BYTES), "{read} bytes of chunks of {chunk}");
 }
 
 #[test]
-fn more_losses_than_parity_are_an_error_that_says_which() {
+fn too_many_losses_report_failed_positions() {
     let stripe = Fixture::new("4+2", PACKED_BLOCK_BYTES, &[100_000]);
     stripe.fail(0, Harm::Missing);
     stripe.fail(3, Harm::Unavailable);
@@ -256,19 +256,19 @@ fn more_losses_than_parity_are_an_error_that_says_which() {
     assert_eq!(faults.iter().map(|fault| fault.position).collect::<Vec<_>>(), [0, 3, 5]);
     assert!(matches!(faults[1].error, ChunkError::Unavailable(..)));
     assert_eq!(stripe.reported(), [0, 3, 5]);
-    assert_eq!(stripe.read(30_000..30_010).unwrap(), stripe.data[30_000..30_010], "what lies on living drives is read");
+    assert_eq!(stripe.read(30_000..30_010).unwrap(), stripe.data[30_000..30_010], "data on healthy drives is readable");
     let anew = stripe.reader.chunk_anew(&stripe.places, 0, ChunkSource::Others, stripe.memory.fresh(), WallTime(0));
     assert!(block_on(anew).is_err());
 
     let alone = Fixture::new("1+0", PACKED_BLOCK_BYTES, &[100]);
     alone.fail(0, Harm::FirstBlock);
     let error = alone.read(0..100).unwrap_err();
-    assert!(!error.may_have_moved(), "damage does not move");
+    assert!(!error.may_have_moved(), "corruption does not suggest a stale row");
 }
 
 #[test]
-fn scattered_damage_costs_nothing_while_every_row_has_enough() {
-    // Every chunk is damaged somewhere, and no row of blocks in more than two places.
+fn scattered_corruption_is_decoded_by_row() {
+    // Every chunk is corrupt somewhere, but no row of blocks has more than two corrupt blocks.
     let stripe = Fixture::new("4+2", PACKED_BLOCK_BYTES, &[400_000]);
     for position in 0..6 {
         stripe.damage(position, u32::from(position) * 2);
@@ -282,7 +282,7 @@ fn scattered_damage_costs_nothing_while_every_row_has_enough() {
         let made = block_on(anew).unwrap();
         made.head.verify(0, &made.body.concat()).unwrap();
     }
-    // A third loss in one row is one too many, for that row alone.
+    // A third loss in one row makes only that row unreadable.
     for position in 1..4 {
         stripe.damage(position, 20);
     }
@@ -294,10 +294,10 @@ fn scattered_damage_costs_nothing_while_every_row_has_enough() {
 }
 
 #[test]
-fn stale_swapped_and_misdirected_chunks_are_not_believed() {
+fn stale_and_misdirected_chunks_are_rejected() {
     let stripe = Fixture::new("2+1", PACKED_BLOCK_BYTES, &[30_000]);
     let (first, second) = (stripe.places.chunk(0), stripe.places.chunk(1));
-    // The drive answers for position 0 with what was written for position 1, or for another attempt at it.
+    // The drive returns a different attempt's chunk for position 0.
     let drive = stripe.drive_of(0);
     assert!(drive.lose(first));
     let other =
@@ -307,12 +307,12 @@ fn stale_swapped_and_misdirected_chunks_are_not_believed() {
     block_on(cairn_core::ChunkStore::put(drive, other)).unwrap();
     assert!(drive.misdirect(other_name, first));
     assert_eq!(stripe.read(0..30_000).unwrap(), stripe.data);
-    assert_eq!(stripe.reported(), [0], "another attempt is another chunk, were its bytes the same ones");
+    assert_eq!(stripe.reported(), [0], "another attempt is rejected even if its data is equal");
     assert!(stripe.drive_of(1).misdirect(second, stripe.places.chunk(0)));
 }
 
 #[test]
-fn a_table_of_contents_longer_than_the_guess_is_read_whole() {
+fn long_table_of_contents_is_read_completely() {
     let stripe = Fixture::new("4+2", PACKED_BLOCK_BYTES, &[100; 700]);
     stripe.fail(3, Harm::Unavailable);
     let toc = block_on(stripe.reader.read_toc(&stripe.places)).unwrap();

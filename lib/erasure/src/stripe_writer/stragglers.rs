@@ -1,12 +1,13 @@
-//! Drives that a write has gone on without.
+//! Tracks drives on which a put timed out.
 //!
 //! ```text
-//! trusted --left behind--> owing --all stored--> resting --time--> trusted
-//!                            \------all failed---------------------^
+//! normal --put abandoned--> pending --a put succeeds--> cooling down --time--> normal
+//!                              \------all puts fail----------------------------^
 //! ```
-//! A drive that owes an answer gets nothing more: what it was given stays in memory, outside every budget, until it answers. One
-//! that rests is only written to where nothing else helps, or a drive that is always slow would hold up every other write. See
-//! `docs/adr/0048-a-write-leaves-a-drive-behind.md`.
+//!
+//! A drive with pending puts receives no more writes, because their buffers stay in memory, outside any budget, until
+//! it responds. A drive that is cooling down is used only as a last resort; otherwise a permanently slow drive would
+//! delay every other write. See ADR 0048.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,10 +16,10 @@ use std::time::Duration;
 use cairn_core::DriveId;
 use tokio::time::Instant;
 
-/// Ten times as long as writes wait before they leave a drive behind.
+/// Ten times the minimum put timeout.
 pub(super) const REST: Duration = Duration::from_secs(30);
 
-/// What one writer knows of them. Nobody is told: being late is no fault.
+/// Local to one writer and its clones. Slowness is not reported as a fault.
 #[derive(Debug, Default)]
 pub struct Stragglers(Mutex<BTreeMap<DriveId, Straggler>>);
 
@@ -29,12 +30,12 @@ struct Straggler {
 }
 
 impl Stragglers {
-    /// Those that must not be written to.
+    /// Drives with abandoned puts still in flight. They must not be written to.
     pub fn owing(&self) -> BTreeSet<DriveId> {
         self.known().iter().filter(|(_, known)| known.answers_owed > 0).map(|(drive, _)| *drive).collect()
     }
 
-    /// Those, and the ones that had better not be.
+    /// Drives that must not be written to, and those that should be avoided.
     pub fn owing_or_resting(&self) -> BTreeSet<DriveId> {
         let mut known = self.known();
         known.retain(|_, known| known.answers_owed > 0 || known.rests_until.is_some_and(|end| Instant::now() < end));
@@ -45,10 +46,10 @@ impl Stragglers {
         self.known().entry(drive).or_default().answers_owed += 1;
     }
 
-    /// A put that was left behind has ended: a drive that has failed it speaks for itself, and needs no rest.
+    /// Records the end of an abandoned put. A failure needs no cooldown, because the drive's own health reflects it.
     pub(super) fn answered(&self, drive: DriveId, stored: bool) {
         let mut known = self.known();
-        let known = known.get_mut(&drive).expect("who owes an answer is not forgotten");
+        let known = known.get_mut(&drive).expect("a drive with pending puts is tracked");
         known.answers_owed -= 1;
         if stored {
             known.rests_until = Some(Instant::now() + REST);

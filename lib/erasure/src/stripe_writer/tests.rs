@@ -1,4 +1,4 @@
-//! Drives that fail are replaced, and every attempt is named.
+//! Tests that failing drives are replaced and that every attempt is accounted for.
 
 use cairn_core::stripe::PACKED_BLOCK_BYTES;
 use cairn_core::{BucketId, ExtentId, Geometry, ObjectKey, WallTime};
@@ -33,17 +33,17 @@ async fn write(memory: &MemoryDrives, sealed: &SealedStripe) -> Result<WrittenSt
     writer(memory).write(sealed, targets, &mut || memory.fresh()).await
 }
 
-/// Everything that lies on drives is named: by the stripe, or as an attempt to be condemned.
+/// Checks that every stored chunk is either part of the stripe or a reported orphan.
 fn check_nothing_is_forgotten(memory: &MemoryDrives, written: &WrittenStripe) {
     let mut named: BTreeSet<Attempt> = written.orphans.iter().copied().collect();
     for (place, position) in written.places.positions.iter().zip(0..) {
         let chunk = written.places.chunk(position);
         assert!(named.insert(Attempt { drive: place.drive, chunk }), "an orphan is not part of the stripe");
-        assert!(memory.drive(place.drive).names().contains(&chunk), "what is named is there");
+        assert!(memory.drive(place.drive).names().contains(&chunk), "every placed chunk exists");
     }
     for drive in &memory.each {
         for chunk in drive.names() {
-            assert!(named.contains(&Attempt { drive: drive.drive(), chunk }), "{chunk} was forgotten");
+            assert!(named.contains(&Attempt { drive: drive.drive(), chunk }), "{chunk} is not accounted for");
         }
     }
 }
@@ -57,7 +57,7 @@ async fn check_readable(memory: &MemoryDrives, written: &WrittenStripe, length: 
 }
 
 #[tokio::test]
-async fn all_chunks_lie_on_the_drives_that_the_ring_chose() {
+async fn chunks_go_to_drives_chosen_by_ring() {
     let memory = MemoryDrives::new(9);
     let sealed = sealed(&memory, "4+2", 50_000);
     let written = write(&memory, &sealed).await.unwrap();
@@ -70,7 +70,7 @@ async fn all_chunks_lie_on_the_drives_that_the_ring_chose() {
 }
 
 #[tokio::test]
-async fn drives_that_fail_are_replaced_under_new_names() {
+async fn failed_drives_are_replaced_with_new_write_ids() {
     use DriveFault::{Busy, Full, LosesReplies, ReadOnly, Unavailable};
     for fault in [Unavailable, LosesReplies, Full, ReadOnly, Busy] {
         let memory = MemoryDrives::new(8);
@@ -99,7 +99,7 @@ async fn drives_that_fail_are_replaced_under_new_names() {
 }
 
 #[tokio::test]
-async fn a_drive_that_is_not_connected_leaves_no_orphan() {
+async fn disconnected_drive_leaves_no_orphan() {
     let memory = MemoryDrives::new(4);
     let sealed = sealed(&memory, "2+1", 1_000);
     let chosen = memory.ring.place(sealed.id, 3, &|_| true).unwrap();
@@ -110,7 +110,7 @@ async fn a_drive_that_is_not_connected_leaves_no_orphan() {
 }
 
 #[tokio::test]
-async fn too_few_drives_are_an_error_that_names_what_was_left() {
+async fn too_few_drives_error_lists_attempts() {
     let memory = MemoryDrives::new(7);
     let sealed = sealed(&memory, "4+2", 30_000);
     memory.each[0].set_fault(DriveFault::Full);
@@ -119,14 +119,14 @@ async fn too_few_drives_are_an_error_that_names_what_was_left() {
     let text = error.to_string();
     let WriteStripeError::TooFewDrives { wanted, usable, attempts, faults, .. } = error;
     assert_eq!((wanted, usable, faults.len()), (6, 5, 2));
-    assert!(text.contains("full"), "the reasons are in the line: {text}");
+    assert!(text.contains("full"), "the message includes the causes: {text}");
     memory.each[1].set_fault(None);
     for drive in &memory.each {
         for chunk in drive.names() {
-            assert!(attempts.contains(&Attempt { drive: drive.drive(), chunk }), "{chunk} was forgotten");
+            assert!(attempts.contains(&Attempt { drive: drive.drive(), chunk }), "{chunk} is not accounted for");
         }
     }
-    // What fits then is written.
+    // A narrower stripe can be written.
     let geometry = sealed.shape.geometry.fit(usable).unwrap();
     assert_eq!(geometry.to_string(), "3+2");
     let smaller = self::sealed(&memory, "3+2", 30_000);
@@ -149,7 +149,7 @@ async fn only_usable_drives_are_written_to() {
     assert!(matches!(error, WriteStripeError::TooFewDrives { wanted: 3, usable: 2, .. }));
 }
 
-/// Writes while the drives of the first positions hang: what came of it, after how long, and which they are.
+/// Writes while the first `hanging` drives hang. Returns the result, the duration and those drives.
 async fn write_past(
     memory: &MemoryDrives,
     writer: &StripeWriter,
@@ -162,11 +162,11 @@ async fn write_past(
     hanging.iter().for_each(|drive| memory.drive(*drive).set_fault(DriveFault::Holding));
     let (targets, began) = (Targets { ring: &memory.ring, usable: &|_| true }, Instant::now());
     let written = timeout_at(began + 2 * PATIENCE_MAX, writer.write(&sealed, targets, &mut || memory.fresh())).await;
-    (written.expect("no write waits for ever"), began.elapsed(), hanging)
+    (written.expect("the write times out"), began.elapsed(), hanging)
 }
 
 #[tokio::test(start_paused = true)]
-async fn drives_that_hang_are_left_behind_until_they_have_answered_and_rested() {
+async fn hanging_drives_are_avoided_until_response_and_cooldown() {
     let memory = MemoryDrives::new(8);
     let writer = writer(&memory);
     let (written, took, hanging) = write_past(&memory, &writer, "4+2", 2).await;
@@ -176,21 +176,21 @@ async fn drives_that_hang_are_left_behind_until_they_have_answered_and_rested() 
     check_readable(&memory, &written, 30_000).await;
 
     tokio::time::sleep(100 * stragglers::REST).await;
-    assert_eq!(writer.stragglers().owing(), hanging, "time heals nothing");
+    assert_eq!(writer.stragglers().owing(), hanging, "the drives stay pending until they respond");
     let (slow, broken) = (*hanging.first().unwrap(), *hanging.last().unwrap());
     memory.drive(slow).set_fault(None);
     memory.drive(broken).set_fault(DriveFault::ReadOnly);
     tokio::time::sleep(stragglers::REST / 2).await;
     assert_eq!(writer.stragglers().owing(), BTreeSet::new());
     assert_eq!(writer.stragglers().owing_or_resting(), BTreeSet::from([slow]));
-    assert_eq!(memory.drive(slow).names().len(), 1, "it has landed late");
+    assert_eq!(memory.drive(slow).names().len(), 1, "the abandoned put completed");
     check_nothing_is_forgotten(&memory, &written);
     tokio::time::sleep(stragglers::REST).await;
     assert_eq!(writer.stragglers().owing_or_resting(), BTreeSet::new());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_waits_long_only_for_drives_that_it_cannot_do_without() {
+async fn long_timeout_applies_only_to_irreplaceable_drives() {
     for (drives, geometry, hanging, patience) in [
         (6, "4+2", 1, PATIENCE_MIN),
         (3, "2+1", 1, PATIENCE_MIN),
@@ -206,7 +206,7 @@ async fn a_write_waits_long_only_for_drives_that_it_cannot_do_without() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn where_all_drives_are_slow_none_is_left_behind() {
+async fn uniformly_slow_drives_are_not_abandoned() {
     let memory = MemoryDrives::new(6);
     let one_by_one = async {
         for drive in &memory.each {
@@ -220,7 +220,7 @@ async fn where_all_drives_are_slow_none_is_left_behind() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_insists_on_a_geometry_waits_unless_a_drive_is_spare() {
+async fn fixed_geometry_waits_unless_a_spare_exists() {
     for (drives, patience) in [(6, PATIENCE_MAX), (7, PATIENCE_MIN)] {
         let memory = MemoryDrives::new(drives);
         assert_eq!(write_past(&memory, &writer(&memory).insisting(), "4+2", 1).await.1, patience);
@@ -228,7 +228,7 @@ async fn who_insists_on_a_geometry_waits_unless_a_drive_is_spare() {
 }
 
 #[test]
-fn a_write_can_be_spawned() {
+fn write_future_is_send() {
     fn assert_send<T: Send>(_: &T) {}
     let memory = MemoryDrives::new(3);
     let sealed = sealed(&memory, "2+1", 100);
@@ -239,7 +239,7 @@ fn a_write_can_be_spawned() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_single_chunk_is_not_waited_for_for_ever() {
+async fn single_chunk_write_times_out() {
     let memory = MemoryDrives::new(3);
     let (writer, drive) = (writer(&memory), DriveId(1));
     let chunk = sealed(&memory, "2+1", 30_000).renamed(0, memory.fresh());

@@ -1,4 +1,4 @@
-//! One drive in memory.
+//! An in-memory chunk store with fault injection.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
@@ -12,40 +12,39 @@ use cairn_core::{ChunkError, ChunkHead, ChunkName, ChunkRecord, ChunkSlice, Chun
 use futures::future::BoxFuture;
 use tokio::sync::Notify;
 
-/// What a drive says it has room for. Nothing holds it to that: a full one is a fault.
+/// The reported capacity. It is not enforced; inject [`DriveFault::Full`] instead.
 const CAPACITY_BYTES: u64 = 1 << 40;
 
-/// How a drive fails until the fault is taken away.
+/// A fault that lasts until it is cleared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DriveFault {
-    /// Answers nothing.
+    /// All operations fail.
     Unavailable,
-    /// Takes chunks and answers as if it could not be reached: the write has happened.
+    /// Writes take effect but return `Unavailable`.
     LosesReplies,
-    /// Reads, and has no room.
+    /// Writes fail with `Full`.
     Full,
-    /// Reads, and takes nothing.
+    /// Writes fail with `ReadOnly`.
     ReadOnly,
-    /// Has more to do than it takes, of writes and reads.
+    /// All operations fail with `Busy`.
     Busy,
-    /// Reads, and writes nothing before the fault is taken away: whoever writes waits.
+    /// Writes block.
     Holding,
-    /// Writes, and reads nothing before the fault is taken away.
+    /// Reads block.
     HoldingReads,
-    /// Reads so much later than it could; of writes and all else it does as much as ever.
+    /// Reads are delayed.
     Slow(Duration),
-    /// Takes so long to delete a chunk.
+    /// Deletes are delayed.
     SlowToDelete(Duration),
 }
 
-/// A drive in memory.
 #[derive(Debug)]
 pub struct MemoryDrive {
     drive: DriveId,
     state: Mutex<State>,
-    /// Called when there is another fault, or none.
+    /// Notified when the fault changes.
     changed: Notify,
-    /// Whoever waits has a clone, so who gives up is no longer counted.
+    /// Each blocked call holds a clone, so cancelled calls are not counted.
     held: Arc<()>,
 }
 
@@ -59,18 +58,17 @@ struct State {
 }
 
 impl MemoryDrive {
-    /// An empty drive.
     pub fn new(drive: DriveId) -> Arc<Self> {
         Arc::new(Self { drive, state: Mutex::default(), changed: Notify::new(), held: Arc::default() })
     }
 
-    /// Fails from now on, or works again.
+    /// Sets or clears the fault.
     pub fn set_fault(&self, fault: impl Into<Option<DriveFault>>) {
         self.state().fault = fault.into();
         self.changed.notify_waiters();
     }
 
-    /// How many calls wait because it is [holding](DriveFault::Holding) them.
+    /// The number of calls that are [blocked](DriveFault::Holding).
     pub fn held(&self) -> usize {
         Arc::strong_count(&self.held) - 1
     }
@@ -87,7 +85,7 @@ impl MemoryDrive {
         }
     }
 
-    /// Flips a bit in a block of a chunk, as a device does. Whether there is such a block.
+    /// Flips a bit in a block. Returns whether the block exists.
     pub fn damage(&self, name: ChunkName, block: u32) -> bool {
         let mut state = self.state();
         let Some((head, body)) = state.chunks.get_mut(&name) else { return false };
@@ -101,12 +99,12 @@ impl MemoryDrive {
         true
     }
 
-    /// Loses a chunk without a word. Whether it was there.
+    /// Removes a chunk silently. Returns whether it existed.
     pub fn lose(&self, name: ChunkName) -> bool {
         self.state().chunks.remove(&name).is_some()
     }
 
-    /// Puts a chunk's record under another's name, as a misdirected write does.
+    /// Copies a chunk to another name, like a misdirected write.
     pub fn misdirect(&self, from: ChunkName, to: ChunkName) -> bool {
         let mut state = self.state();
         let Some(record) = state.chunks.get(&from).cloned() else { return false };
@@ -114,12 +112,11 @@ impl MemoryDrive {
         true
     }
 
-    /// What is there.
     pub fn names(&self) -> Vec<ChunkName> {
         self.state().chunks.keys().copied().collect()
     }
 
-    /// How many reads there were since the last call, and of how many bytes.
+    /// Returns and resets the number of reads and of bytes read.
     pub fn take_reads(&self) -> (u64, u64) {
         let mut state = self.state();
         (std::mem::take(&mut state.gets), std::mem::take(&mut state.got_bytes))
@@ -129,7 +126,7 @@ impl MemoryDrive {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The state, where the drive answers reads.
+    /// Locks the state, unless the fault prevents reads.
     fn readable(&self) -> Result<MutexGuard<'_, State>, ChunkError> {
         let mut state = self.state();
         let error = match state.fault {
@@ -141,12 +138,12 @@ impl MemoryDrive {
         Err(error)
     }
 
-    /// The state, where the drive takes writes.
+    /// Locks the state, unless the fault prevents writes.
     fn writable(&self) -> Result<MutexGuard<'_, State>, ChunkError> {
         let mut state = self.readable()?;
         let error = match state.fault {
             Some(DriveFault::Full) => ChunkError::Full(self.drive),
-            Some(DriveFault::ReadOnly) => ChunkError::ReadOnly(self.drive, Arc::from("a test said so")),
+            Some(DriveFault::ReadOnly) => ChunkError::ReadOnly(self.drive, Arc::from("injected fault")),
             _ => return Ok(state),
         };
         state.errors += 1;
@@ -154,10 +151,10 @@ impl MemoryDrive {
     }
 
     fn unreachable(&self) -> ChunkError {
-        ChunkError::Unavailable(self.drive, Arc::from("a test said so"))
+        ChunkError::Unavailable(self.drive, Arc::from("injected fault"))
     }
 
-    /// Ends a write: the fault may eat the answer.
+    /// Returns the result of a write, unless replies are being lost.
     fn answer<T>(&self, state: &mut State, answer: T) -> Result<T, ChunkError> {
         if state.fault == Some(DriveFault::LosesReplies) {
             state.errors += 1;
@@ -169,7 +166,7 @@ impl MemoryDrive {
     fn put_now(&self, chunk: ChunkRecord) -> Result<(), ChunkError> {
         let mut state = self.writable()?;
         let body = chunk.body.concat();
-        assert_eq!(body.len(), chunk.head.length() as usize, "a record's head tells its length");
+        assert_eq!(body.len(), chunk.head.length() as usize, "the body has the length in the header");
         state.chunks.entry(*chunk.head.name()).or_insert((chunk.head, Bytes::from(body)));
         self.answer(&mut state, ())
     }
@@ -179,7 +176,7 @@ impl MemoryDrive {
         state.gets += 1;
         let (head, body) = state.chunks.get(&name).cloned().ok_or(ChunkError::NotFound(name, self.drive))?;
         if range.end > head.length() {
-            let what = format!("{range:?} is not inside its {} bytes", head.length());
+            let what = format!("range {range:?} exceeds the chunk's {} bytes", head.length());
             return Err(ChunkError::Damaged { chunk: name, drive: self.drive, what });
         }
         let aligned = head.aligned(range.clone());
@@ -257,7 +254,8 @@ impl ChunkStore for MemoryDrive {
         })
     }
 
-    /// Nothing lies anywhere here. While it is well it takes the second along, so that callers meet some that went and some that did not.
+    /// There is no physical layout. A healthy drive also deletes the second candidate, so that callers see both
+    /// outcomes.
     fn delete_around(
         &self,
         name: ChunkName,

@@ -1,4 +1,4 @@
-//! A table of contents survives its encoding, and nothing else passes for one.
+//! Tests of table of contents encoding and validation.
 
 use cairn_core::{LogIndex, SessionId, WriteId};
 use proptest::prelude::*;
@@ -34,7 +34,7 @@ fn written(stripe: StripeId, entries: &[TocEntry]) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn what_was_written_is_read(keys in proptest::collection::vec("[a-zä/]{1,300}", 0..40), before in 0usize..5000) {
+    fn toc_round_trips(keys in proptest::collection::vec("[a-zä/]{1,300}", 0..40), before in 0usize..5000) {
         let mut offset = 0;
         let entries: Vec<TocEntry> = keys.iter().enumerate().map(|(number, key)| {
             let entry = entry(number as u64, key, offset, 10 * number as u64);
@@ -55,7 +55,7 @@ proptest! {
     }
 
     #[test]
-    fn a_flipped_bit_anywhere_is_found(at in 0usize..10_000, bit in 0u8..8) {
+    fn bit_flip_is_detected(at in 0usize..10_000, bit in 0u8..8) {
         let mut toc = written(stripe(1), &[entry(0, "a", 0, 5), entry(1, "b/c", 5, 9)]);
         let at = at % toc.len();
         toc[at] ^= 1 << bit;
@@ -63,13 +63,13 @@ proptest! {
     }
 
     #[test]
-    fn foreign_bytes_are_refused(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn random_bytes_are_rejected(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         prop_assert!(read_toc(stripe(1), &bytes).is_err());
     }
 }
 
 #[test]
-fn the_largest_table_is_within_its_bounds() {
+fn largest_toc_is_within_bounds() {
     let key = "k".repeat(OBJECT_KEY_BYTES_MAX);
     let entries: Vec<TocEntry> = (0..STRIPE_EXTENTS_MAX as u64).map(|n| entry(6 * n, &key, n, 1)).collect();
     let toc = written(stripe(1), &entries);
@@ -77,7 +77,7 @@ fn the_largest_table_is_within_its_bounds() {
     assert_eq!(read_toc(stripe(1), &toc).unwrap().len(), STRIPE_EXTENTS_MAX);
 }
 
-/// The same trailer with another content and a checksum that fits: what a later or a broken release could have written.
+/// Modifies the trailer and recomputes its checksum, as a newer or faulty release might.
 fn reseal(mut toc: Vec<u8>, change: impl FnOnce(&mut [u8])) -> Vec<u8> {
     let at = toc.len() - TRAILER_BYTES;
     let (entries, trailer) = toc.split_at_mut(at);
@@ -89,23 +89,23 @@ fn reseal(mut toc: Vec<u8>, change: impl FnOnce(&mut [u8])) -> Vec<u8> {
 }
 
 #[test]
-fn newer_other_and_senseless_tables_are_refused() {
+fn newer_foreign_and_inconsistent_tocs_are_rejected() {
     let toc = written(stripe(1), &[entry(0, "a", 0, 5), entry(1, "b", 5, 5)]);
     let newer = reseal(toc.clone(), |trailer| trailer[8] = 2);
     let refusal = read_toc(stripe(1), &newer).unwrap_err();
     assert_eq!(refusal, InvalidToc::Newer { found: 2 });
     assert!(refusal.to_string().contains('2') && refusal.to_string().contains('1'));
-    assert_eq!(read_toc(stripe(2), &toc), Err(InvalidToc::Malformed("of another stripe")));
+    assert_eq!(read_toc(stripe(2), &toc), Err(InvalidToc::Malformed("wrong stripe id")));
     let many = reseal(toc.clone(), |trailer| trailer[12..16].fill(0xff));
-    assert_eq!(read_toc(stripe(1), &many), Err(InvalidToc::Malformed("more entries than a stripe has")));
+    assert_eq!(read_toc(stripe(1), &many), Err(InvalidToc::Malformed("too many entries")));
     let long = reseal(toc.clone(), |trailer| trailer[16..20].fill(0xff));
-    assert_eq!(read_toc(stripe(1), &long), Err(InvalidToc::Malformed("more entries than a stripe has")));
+    assert_eq!(read_toc(stripe(1), &long), Err(InvalidToc::Malformed("too many entries")));
     let fewer = reseal(toc.clone(), |trailer| trailer[15] = 1);
-    assert_eq!(read_toc(stripe(1), &fewer), Err(InvalidToc::Malformed("bytes behind the last entry")));
+    assert_eq!(read_toc(stripe(1), &fewer), Err(InvalidToc::Malformed("trailing bytes after the last entry")));
     let more = reseal(toc, |trailer| trailer[15] = 3);
     assert_eq!(read_toc(stripe(1), &more), Err(InvalidToc::Malformed("entry")));
     let overlap = written(stripe(1), &[entry(0, "a", 0, 5), entry(1, "b", 4, 5)]);
     assert_eq!(read_toc(stripe(1), &overlap), Err(InvalidToc::Malformed("extents that overlap or are too long")));
     let endless = written(stripe(1), &[entry(0, "a", u64::MAX, 5)]);
-    assert_eq!(read_toc(stripe(1), &endless), Err(InvalidToc::Malformed("extent without end")));
+    assert_eq!(read_toc(stripe(1), &endless), Err(InvalidToc::Malformed("extent end overflows")));
 }

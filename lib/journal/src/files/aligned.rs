@@ -1,23 +1,24 @@
-//! Memory that a device reads and writes by itself. It begins where a block does.
+//! Aligned buffers for direct I/O.
 //!
-//! What writes go through lies in huge pages, where the kernel has them. A device is given a list of the pieces that memory lies in,
-//! and 2 MiB in small pages are 512 pieces to be pinned, listed and copied. See `docs/adr/0046-devices-get-memory-in-one-piece.md`.
+//! Write buffers use huge pages if available. With small pages, 2 MiB are 512 segments that the kernel must pin and
+//! pass to the device. See ADR 0046.
 
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use memmap2::{Advice, MmapMut};
 
-/// What offsets, lengths and memory are aligned to: what the largest common sector wants.
+/// Alignment of offsets, lengths and memory: the largest common sector size.
 pub const ALIGNMENT: u64 = 4096;
 
-/// The longest memory that is lent.
+/// Also the size of the largest buffer.
 pub const HUGE_PAGE_BYTES: usize = 2 * 1024 * 1024;
 
-/// Short writes share a huge page, so that a server at rest has only one.
+/// Small buffers share one huge page, so an idle server needs only one.
 static SHELVES: [Shelf; 2] = [Shelf::of(HUGE_PAGE_BYTES / 4), Shelf::of(HUGE_PAGE_BYTES)];
 
-/// Pieces of one length. They are kept for ever: there are as many as were in use at once, and a journal has one writer.
+/// A pool of equal-sized buffers. They are never freed; their number is the peak concurrency, and each journal has one
+/// writer.
 struct Shelf {
     piece_bytes: usize,
     pieces: Mutex<Vec<&'static mut [u8]>>,
@@ -45,20 +46,20 @@ impl Shelf {
     }
 }
 
-/// Lends a writer so many bytes, with whatever was in them.
+/// Calls a closure with a pooled buffer whose contents are unspecified.
 pub fn lend<T>(length: usize, to: impl FnOnce(&mut [u8]) -> io::Result<T>) -> io::Result<T> {
-    SHELVES.iter().find(|shelf| length <= shelf.piece_bytes).expect("longer writes go in steps").lend(length, to)
+    SHELVES.iter().find(|shelf| length <= shelf.piece_bytes).expect("larger writes are split").lend(length, to)
 }
 
-/// The same from the allocator, for readers: there may be many of them for a moment.
+/// Like [`with_pooled`], with a temporary buffer. Used for reads, whose concurrency is bursty.
 pub fn lend_once<T>(length: usize, to: impl FnOnce(&mut [u8]) -> T) -> T {
     to(aligned(&mut vec![0; length + ALIGNMENT as usize], ALIGNMENT as usize, length))
 }
 
 fn huge_page() -> io::Result<&'static mut [u8]> {
-    // Twice as much, so that one lies in it wherever it begins. What is never touched takes no memory.
+    // Map twice the size, so that the mapping contains an aligned page. Untouched memory costs nothing.
     let memory = MmapMut::map_anon(2 * HUGE_PAGE_BYTES)?;
-    // A kernel without huge pages gives small ones, which are slower and as good.
+    // Small pages are slower but work.
     memory.advise(Advice::HugePage).unwrap_or_default();
     Ok(aligned(&mut Box::leak(Box::new(memory))[..], HUGE_PAGE_BYTES, HUGE_PAGE_BYTES))
 }
@@ -73,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_begins_where_a_block_does_and_lies_in_one_huge_page() {
+    fn buffer_is_aligned_and_within_one_huge_page() {
         for length in [0, 4096, HUGE_PAGE_BYTES / 4, HUGE_PAGE_BYTES / 4 + 1, HUGE_PAGE_BYTES] {
             let (begin, lent) = lend(length, |memory| Ok((memory.as_ptr().addr(), memory.len()))).unwrap();
             assert_eq!((begin % ALIGNMENT as usize, lent), (0, length));
@@ -82,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn no_piece_is_lent_twice_and_a_write_that_fails_loses_none() {
+    fn buffers_are_exclusive_and_returned_on_error() {
         fn borrow(shelf: &Shelf, more: u8) -> io::Result<()> {
             shelf.lend(4096, |memory| {
                 memory.fill(more);
@@ -94,7 +95,7 @@ mod tests {
         let shelf = Shelf::of(HUGE_PAGE_BYTES / 4);
         for _ in 0..3 {
             borrow(&shelf, 5).unwrap_err();
-            assert_eq!(shelf.pieces().len(), 8, "six at once take two pages");
+            assert_eq!(shelf.pieces().len(), 8, "six buffers need two pages");
         }
     }
 }

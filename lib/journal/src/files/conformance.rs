@@ -1,4 +1,4 @@
-//! What every filesystem must do that stands behind the two traits, as long as nothing fails.
+//! The conformance suite for [`FileSystem`] and [`File`] implementations, without faults.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -12,18 +12,18 @@ use super::real::RealFiles;
 use super::{File, Files};
 
 #[test]
-fn the_real_filesystem_conforms() {
+fn real_fs_conforms() {
     let dir = tempfile::tempdir().unwrap();
     conforms(&RealFiles, dir.path());
 }
 
 #[test]
-fn the_faulty_filesystem_conforms() {
+fn faulty_fs_conforms() {
     conforms(&FaultyFiles::new(1, FaultPlan::default()), Path::new("/somewhere"));
 }
 
 #[test]
-fn the_impatient_filesystem_conforms() {
+fn timeout_fs_conforms() {
     let dir = tempfile::tempdir().unwrap();
     conforms(&*ImpatientFiles::shared(RealFiles::shared(), Duration::from_secs(60)), dir.path());
 }
@@ -44,9 +44,9 @@ fn conforms(files: &dyn Files, dir: &Path) {
     assert!(space.available_bytes > 0 && space.available_bytes <= space.total_bytes);
 }
 
-/// Writes of whole blocks go past the page cache: what others write and read through it shows none of that.
+/// Aligned writes bypass the page cache, which must not be visible to buffered reads and writes.
 #[test]
-fn long_writes_and_short_ones_see_each_other() {
+fn direct_and_buffered_io_are_coherent() {
     const BLOCK: usize = 4096;
     const MIB: usize = 1024 * 1024;
     let dir = tempfile::tempdir().unwrap();
@@ -57,23 +57,23 @@ fn long_writes_and_short_ones_see_each_other() {
         file.write_all_vectored_at_device(parts, offset as u64).unwrap();
         let whole = parts.concat();
         expected[offset..offset + whole.len()].copy_from_slice(&whole);
-        // Through the page cache, whatever was there before.
+        // A buffered read.
         let mut back = vec![0; expected.len()];
         file.read_exact_at(&mut back, 0).unwrap();
         assert!(back == expected, "{} bytes at {offset}", whole.len());
     };
     let bytes =
         |seed: u64, length: usize| -> Bytes { (0..length as u64).map(|at| (seed + at / 509 + at) as u8).collect() };
-    // Odd parts that are whole blocks together, several steps long.
+    // Unaligned parts with an aligned total, long enough for several steps.
     write(&[bytes(1, 1), bytes(2, MIB - 1), bytes(3, 0), bytes(4, 2 * MIB + 7), bytes(5, BLOCK - 7)], BLOCK);
-    // Short ones, not synced, beside and inside what a long one then writes.
+    // Unsynced buffered writes next to and inside a later direct write.
     write(&[bytes(6, 100)], 10);
     write(&[bytes(7, 5000)], 2 * MIB);
     write(&[bytes(8, MIB)], 2 * MIB - BLOCK);
     write(&[bytes(9, 3)], 2 * MIB + 17);
-    // One block over what the kernel has not written yet.
+    // A direct write over a dirty page.
     write(&[bytes(13, BLOCK)], 2 * MIB);
-    // Long, but no whole blocks.
+    // Long but unaligned.
     write(&[bytes(10, MIB), bytes(11, 5)], 4 * MIB);
     write(&[bytes(12, MIB)], 4 * MIB + 1);
     file.sync_data().unwrap();
@@ -102,14 +102,14 @@ fn names(files: &dyn Files, dir: &Path) {
     files.remove(&x).unwrap();
     assert_eq!(files.remove(&x).unwrap_err().kind(), ErrorKind::NotFound);
     assert_eq!(files.sync_dir(&dir.join("nowhere")).unwrap_err().kind(), ErrorKind::NotFound);
-    // A file outlives its name while it is open.
+    // An open file remains readable after it is removed.
     assert_eq!(contents(&*file), b"why");
 }
 
 fn bytes(files: &dyn Files, dir: &Path) {
     let file = files.create(&dir.join("bytes")).unwrap();
     assert!(file.is_empty().unwrap());
-    // More parts than one system call takes, empty ones among them.
+    // More parts than IOV_MAX, some of them empty.
     let parts: Vec<Bytes> = (0..3000u32).map(|n| Bytes::from(vec![n as u8; (n % 7) as usize])).collect();
     let whole: Vec<u8> = parts.iter().flat_map(|part| part.iter().copied()).collect();
     file.write_all_vectored_at(&parts, 5000).unwrap();
@@ -139,7 +139,7 @@ fn bytes(files: &dyn Files, dir: &Path) {
     }
 }
 
-/// Longer than what one direct read brings.
+/// Uses a file larger than one direct read.
 fn lengths(files: &dyn Files, dir: &Path) {
     let file = files.create(&dir.join("lengths")).unwrap();
     let long: Vec<u8> = (0..3_000_000u32).map(|n| (n / 251) as u8).collect();
@@ -153,7 +153,7 @@ fn lengths(files: &dyn Files, dir: &Path) {
     file.truncate(10).unwrap();
     assert_eq!(contents(&*file), long[..10]);
     file.truncate(20).unwrap();
-    assert_eq!(contents(&*file)[10..], [0; 10], "what was cut off does not come back");
+    assert_eq!(contents(&*file)[10..], [0; 10], "truncated data does not reappear");
     file.allocate(1 << 20).unwrap();
     assert_eq!(file.len().unwrap(), 1 << 20);
     assert!(file.allocated_bytes().unwrap() >= 1 << 20);
@@ -164,7 +164,7 @@ fn lengths(files: &dyn Files, dir: &Path) {
 
 fn holes(files: &dyn Files, dir: &Path) {
     let file = files.create(&dir.join("holes")).unwrap();
-    let block = 65536; // As large as any filesystem's.
+    let block = 65536; // At least the block size of any filesystem.
     file.write_all_vectored_at(&[Bytes::from(vec![7; 4 * block])], 0).unwrap();
     file.allocate(8 * block as u64).unwrap();
     file.sync_data().unwrap();
@@ -180,14 +180,14 @@ fn holes(files: &dyn Files, dir: &Path) {
     assert!(shown[block..3 * block].iter().chain(&shown[4 * block..]).all(|&byte| byte == 0));
     let next = |offset: usize| match file.next_data(offset as u64) {
         Ok(data) => data,
-        Err(error) => panic!("a filesystem that punches can tell holes, too: {error}"),
+        Err(error) => panic!("a filesystem that punches holes must support SEEK_DATA: {error}"),
     };
     assert_eq!(next(5), Some(5));
     assert_eq!(next(block), Some(3 * block as u64));
-    // What is allocated and was never written may count as data once it was read.
+    // A preallocated, unwritten range may count as data after it was read.
     assert!(next(4 * block).is_none_or(|data| data >= 4 * block as u64));
     file.punch(block as u64 - 10, 20).unwrap();
-    assert_eq!(contents(&*file)[block - 11..block + 1], [7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0], "punches in bytes");
+    assert_eq!(contents(&*file)[block - 11..block + 1], [7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0], "holes need not be aligned");
 }
 
 fn locks(files: &dyn Files, dir: &Path) {

@@ -1,8 +1,7 @@
-//! Reading and writing past the page cache: what the kernel wants aligned, aligned here.
+//! Direct I/O, including the alignment that it requires.
 //!
-//! A long write through the page cache is copied into memory that the kernel first has to find, and from there to the
-//! device; of chunks that are read again seldom, nothing is gained by that. Past the cache it is copied once, into memory
-//! that was used a moment ago. See `docs/adr/0022-long-writes-go-past-the-page-cache.md`.
+//! A large buffered write makes the kernel allocate pages and copy into them, which gains nothing for chunks that are
+//! rarely read back. A direct write copies once, into a recently used buffer. See ADR 0022.
 
 use std::fs;
 use std::io::{self, IoSlice};
@@ -13,20 +12,20 @@ use rustix::io::Errno;
 
 use super::aligned::{self, ALIGNMENT, HUGE_PAGE_BYTES};
 
-/// How much one read takes at most: bounds the memory that it is copied through.
+/// Bounds the bounce buffer of a read.
 const READ_BYTES_MAX: usize = 1024 * 1024;
 
-/// The bulk of a write begins at a multiple of this in its file. A virtual disk is served piece of memory by piece of memory, and takes a
-/// third longer over one that begins anywhere. See `docs/adr/0051-the-bulk-of-a-write-begins-at-a-round-offset.md`.
+/// The bulk of a write starts at a file offset that is a multiple of this. Virtual disks process each memory segment
+/// separately, and take a third longer for an unaligned one. See ADR 0051.
 const ROUND_BYTES: u64 = 64 * 1024;
 
-/// Whether a write is whole blocks.
+/// Whether a write's offset and length are aligned for direct I/O.
 pub fn is_fit(parts: &[Bytes], offset: u64) -> bool {
     let length: u64 = parts.iter().map(|part| part.len() as u64).sum();
     length.is_multiple_of(ALIGNMENT) && offset.is_multiple_of(ALIGNMENT)
 }
 
-/// Fills a buffer from any offset of a file that was opened past the page cache.
+/// Reads at any offset and length from a file opened with `O_DIRECT`.
 pub fn read_exact(file: &fs::File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
     let end = (offset + buffer.len() as u64).next_multiple_of(ALIGNMENT);
     let block_of = |at: u64| at - at % ALIGNMENT;
@@ -52,9 +51,8 @@ pub fn read_exact(file: &fs::File, buffer: &mut [u8], offset: u64) -> io::Result
     })
 }
 
-/// Writes parts, whole blocks together, one after the other through a file that was opened past the page cache.
-/// `Unsupported` where the filesystem refuses: then some of it may have been written, and all of it may be written another
-/// way.
+/// Writes parts with an aligned total length to a file opened with `O_DIRECT`. After `Unsupported`, part of the data
+/// may have been written, and the caller can repeat the write with buffered I/O.
 pub fn write_all(file: &fs::File, parts: &[Bytes], offset: u64) -> io::Result<()> {
     let length: usize = parts.iter().map(Bytes::len).sum();
     let step = step_bytes(length);
@@ -69,15 +67,15 @@ pub fn write_all(file: &fs::File, parts: &[Bytes], offset: u64) -> io::Result<()
     })
 }
 
-/// Divides the memory of a write at `at` into what leads up to a round offset, if it is worth it, and the rest. The lead lies behind the
-/// rest, or the kernel would make one piece of the two.
+/// Splits a write buffer into a lead, up to the next [`BULK_ALIGNMENT`] offset, and the bulk. Short writes have no
+/// lead. The lead is placed after the bulk in memory, because the kernel merges adjacent segments.
 fn lead_and_bulk(memory: &mut [u8], at: u64) -> (&mut [u8], &mut [u8]) {
     let lead_bytes = if memory.len() as u64 > ROUND_BYTES { at.next_multiple_of(ROUND_BYTES) - at } else { 0 };
     let (bulk, lead) = memory.split_at_mut(memory.len() - lead_bytes as usize);
     (lead, bulk)
 }
 
-/// Fills memory with what parts hold, from the byte at `begin` on.
+/// Copies from the concatenated parts, starting at offset `begin`.
 fn gather(parts: &[Bytes], mut begin: usize, mut into: &mut [u8]) {
     for part in parts {
         let wanted = part.get(begin..).unwrap_or_default();
@@ -89,20 +87,19 @@ fn gather(parts: &[Bytes], mut begin: usize, mut into: &mut [u8]) {
     assert!(into.is_empty(), "the last step ends where the last part does");
 }
 
-/// How long the steps of a write are: as few of them as it takes, and all of about one length, so that none is made for a few
-/// blocks at the end.
+/// Divides a write into as few steps as possible, of nearly equal size, to avoid a tiny last step.
 fn step_bytes(length: usize) -> usize {
     let steps = length.div_ceil(HUGE_PAGE_BYTES).max(1);
     length.div_ceil(steps).next_multiple_of(ALIGNMENT as usize)
 }
 
 fn write_step(file: &fs::File, mut step: &mut [IoSlice<'_>], mut at: u64) -> io::Result<()> {
-    // Leaves out what is empty.
+    // Skips empty slices.
     IoSlice::advance_slices(&mut step, 0);
     while !step.is_empty() {
         let written = match rustix::io::pwritev(file, step, at) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            // A full disk may end a write anywhere; whatever follows must begin at a block again.
+            // A full disk can end a write at any byte, but the retry must be aligned.
             Ok(written) => written - written % ALIGNMENT as usize,
             Err(Errno::INTR) => continue,
             Err(error) => return Err(told(error.into())),
@@ -116,7 +113,7 @@ fn write_step(file: &fs::File, mut step: &mut [IoSlice<'_>], mut at: u64) -> io:
     Ok(())
 }
 
-/// What a filesystem says that cannot do this.
+/// Maps the errors that mean "no direct I/O" to `Unsupported`.
 fn told(error: io::Error) -> io::Error {
     match Errno::from_io_error(&error) {
         Some(Errno::INVAL | Errno::OPNOTSUPP) => io::ErrorKind::Unsupported.into(),
@@ -129,18 +126,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bulk_of_a_long_write_begins_at_a_round_offset_and_in_a_piece_of_its_own() {
+    fn bulk_of_long_write_is_aligned_and_separate() {
         let mut memory = vec![0; (ROUND_BYTES + ALIGNMENT) as usize];
         for at in (0..3 * ROUND_BYTES).step_by(ALIGNMENT as usize) {
             let (lead, bulk) = lead_and_bulk(&mut memory, at);
             assert!((at + lead.len() as u64).is_multiple_of(ROUND_BYTES), "at {at}");
             assert_ne!(lead.as_ptr_range().end, bulk.as_ptr(), "at {at}");
-            assert!(lead_and_bulk(&mut memory[..ROUND_BYTES as usize], at).0.is_empty(), "a short one is one piece");
+            assert!(lead_and_bulk(&mut memory[..ROUND_BYTES as usize], at).0.is_empty(), "a short write is not split");
         }
     }
 
     #[test]
-    fn a_long_write_takes_few_steps_and_none_of_them_is_short() {
+    fn long_write_uses_few_even_steps() {
         const BLOCK: usize = ALIGNMENT as usize;
         for blocks in (1..2000).chain([4096, 4097, 16_391]) {
             let (mut left, mut steps) = (blocks * BLOCK, Vec::new());

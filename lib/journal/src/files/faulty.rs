@@ -1,21 +1,21 @@
-//! A filesystem in memory that fails on request, the same way for the same seed.
+//! An in-memory filesystem with deterministic fault injection.
 //!
-//! What it keeps apart is what the kernel shows and what would survive a power cut:
+//! It distinguishes visible state from state that survives a power failure:
 //!
 //! ```text
-//! write, truncate, punch --> shown at once
-//!                        --> pending --sync_data--> durable        a failed sync forgets what was pending:
-//! create, rename, remove --> shown at once                         shown still, but the device never gets it
+//! write, truncate, punch --> visible at once
+//!                        --> pending --sync_data--> durable        a failed sync drops pending writes:
+//! create, rename, remove --> visible at once                       they stay visible but never become durable
 //!                        --> pending --sync_dir--> durable
-//! crash: of what is pending each part survives, is lost, or is torn, as the seed decides
-//! lie:   a write is shown and synced, and on the device it is nowhere (a stale block) or elsewhere (a misdirected one)
+//! crash:        each pending change survives, is lost or is torn, depending on the seed
+//! silent fault: a write is visible and synced, but the device loses or misdirects it
 //! ```
 //!
-//! A test drives it by a [`FaultPlan`] (chances, capacity), by [`FaultyFiles::fail_next`] (this operation, that file), by
-//! [`FaultyFiles::lie_next`], by [`FaultyFiles::power_off_after`] (a crash at any point of any operation), by
-//! [`FaultyFiles::flip_bit`], and by [`FaultyFiles::before_each`], which makes it slow.
+//! Tests control it with a [`FaultPlan`] (probabilities, capacity), [`FaultyFs::fail_next`],
+//! [`FaultyFs::corrupt_next`], [`FaultyFs::power_off_after`], [`FaultyFs::flip_bit`] and [`FaultyFs::before_each`]
+//! (delays).
 //!
-//! Directories are durable as soon as they exist, and only files can be renamed: nothing that is tested here depends on
+//! Directories are durable as soon as they are created, and only files can be renamed. No tested code depends on
 //! either.
 
 use std::io;
@@ -37,7 +37,7 @@ use disk::{Disk, FileId};
 use hook::Hook;
 pub use plan::{FaultPlan, Lie, Operation};
 
-/// The filesystem. Cheap to clone: clones are the same filesystem.
+/// Clones share the same filesystem.
 #[derive(Debug, Clone)]
 pub struct FaultyFiles {
     disk: Arc<Mutex<Disk>>,
@@ -45,57 +45,53 @@ pub struct FaultyFiles {
 }
 
 impl FaultyFiles {
-    /// An empty filesystem.
     pub fn new(seed: u64, plan: FaultPlan) -> Self {
         Self::from_snapshot(seed, plan, Snapshot::default())
     }
 
-    /// A filesystem with what another one had made durable. They are two from then on.
+    /// Creates an independent filesystem from the durable state of another.
     pub fn from_snapshot(seed: u64, plan: FaultPlan, snapshot: Snapshot) -> Self {
         Self { disk: Arc::new(Mutex::new(Disk::new(seed, plan, snapshot))), hook: Hook::default() }
     }
 
-    /// As the trait object that everyone takes.
     pub fn shared(&self) -> Arc<dyn Files> {
         Arc::new(self.clone())
     }
 
-    /// Cuts the power and switches it on again: what was pending survives, is lost or is torn; every file that was
-    /// open is dead from then on (its operations fail), every lock is free.
+    /// Simulates a power failure and restart. Pending changes survive, are lost or are torn. Open files become
+    /// unusable, and locks are released.
     pub fn crash(&self) {
         self.disk().crash();
     }
 
-    /// What would survive if nothing that is pending did. Cheap: bytes are shared.
+    /// The durable state, without pending changes. Cheap, because pages are shared.
     pub fn snapshot(&self) -> Snapshot {
         self.disk().snapshot()
     }
 
-    /// From now on, other chances and another capacity.
     pub fn set_plan(&self, plan: FaultPlan) {
         self.disk().plan = plan;
     }
 
-    /// The next operation of this kind on a path that ends like this fails once, with an input/output error. May be
-    /// called several times, for several failures.
+    /// Fails the next such operation on a path that ends in `path_end` with an I/O error. Each call queues one failure.
     pub fn fail_next(&self, operation: Operation, path_end: &str) {
         self.disk().fail_next.push((operation, path_end.to_owned()));
     }
 
-    /// The next write to a path that ends like this is acknowledged and shown, and the device has it nowhere or in
-    /// another place. What the kernel shows and what the device holds differ from then on; a crash makes them agree.
+    /// Silently loses or misdirects the next write to a path that ends in `path_end`. The visible data and the device
+    /// then differ until a crash.
     pub fn lie_next(&self, lie: Lie, path_end: &str) {
         self.disk().lie_next.push((lie, path_end.to_owned()));
     }
 
-    /// Has something happen before each operation on a file (a read from memory is none), on the thread that asked and
-    /// with nothing locked: waiting there is a disk that is slow, or one that hangs.
+    /// Runs a hook before each file operation except cached reads, on the calling thread and without locks. A hook that
+    /// blocks simulates a slow or hung disk.
     pub fn before_each(&self, before: impl Fn(Operation, &Path) + Send + Sync + 'static) {
         self.hook.set(Arc::new(before));
     }
 
-    /// The faults stop: nothing fails any more that was told or planned to, except where [`Self::set_unreadable`] said
-    /// so. The size of the disk and what it can do stay.
+    /// Cancels all planned faults, except ranges set with [`Self::set_unreadable`]. Capacity and capabilities are
+    /// unchanged.
     pub fn stop_faults(&self) {
         self.hook.clear();
         let mut disk = self.disk();
@@ -106,26 +102,25 @@ impl FaultyFiles {
         disk.power_off_after = None;
     }
 
-    /// After so many further operations that change something, the power goes in the midst of the next one: it and all
-    /// others fail until [`Self::crash`].
+    /// Cuts the power during the mutation that follows the next `operations` mutations. All operations then fail until
+    /// [`Self::crash`].
     pub fn power_off_after(&self, operations: u64) {
         self.disk().power_off_after = Some(operations);
     }
 
-    /// How many operations changed something so far: what [`Self::power_off_after`] counts.
+    /// The number of mutations so far, as counted by [`Self::power_off_after`].
     pub fn changes(&self) -> u64 {
         self.disk().changes
     }
 
-    /// Flips one bit of a file, on the device and as it is shown: what rot does.
+    /// Flips one bit of a file, in both its visible and its durable state.
     ///
-    /// Fails with `NotFound` and `UnexpectedEof`.
+    /// Fails with `NotFound` or `UnexpectedEof`.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) -> io::Result<()> {
         self.disk().flip_bit(path, offset, bit)
     }
 
-    /// Makes one range of a file unreadable, on the device and from memory, until it is written again; an empty range
-    /// makes everything readable.
+    /// Makes a range unreadable until it is overwritten. An empty range clears the fault.
     pub fn set_unreadable(&self, path: &Path, range: std::ops::Range<u64>) -> io::Result<()> {
         self.disk().set_unreadable(path, range)
     }
@@ -176,7 +171,7 @@ impl Files for FaultyFiles {
     }
 }
 
-/// An open file. Dead after a crash.
+/// An open file. It becomes unusable after a crash.
 #[derive(Debug)]
 struct FaultyFile {
     files: FaultyFiles,
@@ -189,10 +184,10 @@ struct FaultyFile {
 impl FaultyFile {
     fn disk(&self) -> io::Result<MutexGuard<'_, Disk>> {
         let disk = self.files.disk();
-        if disk.boot == self.boot { Ok(disk) } else { Err(io::Error::other("the file was open when the power went")) }
+        if disk.boot == self.boot { Ok(disk) } else { Err(io::Error::other("the file was opened before the crash")) }
     }
 
-    /// As [`Self::disk`], after whatever a test has before this operation.
+    /// Like [`Self::disk`], after running the hook.
     fn disk_for(&self, operation: Operation) -> io::Result<MutexGuard<'_, Disk>> {
         self.files.hook.run(operation, &self.path);
         self.disk()

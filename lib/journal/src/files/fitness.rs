@@ -1,8 +1,7 @@
-//! What a filesystem is fit for, found by trying it on a small file that is removed again.
+//! Probes the capabilities of a filesystem with a small temporary file.
 //!
-//! Nothing that a filesystem says about itself is worth as much: the same kind can punch on one machine and not on
-//! another, through a container's layers, or over a network. Everything works without these, only worse, so an unfit
-//! filesystem is reported and not refused.
+//! The filesystem type is not a reliable guide: hole punching, for example, depends on the kernel, container layers and
+//! network mounts. Cairn works without these capabilities, less efficiently, so a missing one is only reported.
 
 use std::io;
 use std::path::Path;
@@ -11,29 +10,27 @@ use bytes::Bytes;
 
 use super::{File, Files};
 
-/// Whether the filesystem below a directory does what a journal counts on.
+/// The optional filesystem features that a journal uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fitness {
-    /// Room that is asked for ahead is really set aside.
+    /// Preallocation reserves space.
     pub preallocates: bool,
-    /// Ranges inside a file can be given back, and read zero from then on.
+    /// Hole punching frees space, and holes read as zeros.
     pub punches: bool,
-    /// It tells where a file's holes are.
+    /// `SEEK_DATA` finds holes.
     pub tells_holes: bool,
-    /// What the device holds can be read past the kernel's memory.
+    /// Direct reads work.
     pub reads_device: bool,
 }
 
 impl Fitness {
-    /// The file that it is tried on. One that a crash left is removed by the next try, and is nobody's data.
+    /// The name of the temporary file. A leftover from a crash is removed by the next probe.
     pub const PROBE: &str = "fitness.probe";
 
-    /// As large as any filesystem's block, so that one block is between two others.
+    /// At least the block size of any filesystem.
     const STEP_BYTES: usize = 64 * 1024;
 
-    /// Tries everything in a directory that exists. Blocks, for some milliseconds.
-    ///
-    /// Fails as the filesystem fails; on a full one it cannot be known.
+    /// Probes an existing directory, blocking for a few milliseconds. Fails on I/O errors and on a full filesystem.
     pub fn examine(files: &dyn Files, dir: &Path) -> io::Result<Self> {
         let path = dir.join(Self::PROBE);
         match files.remove(&path) {
@@ -53,7 +50,7 @@ impl Fitness {
         file.write_all_vectored_at(&[Bytes::from(vec![1; 3 * Self::STEP_BYTES])], 0)?;
         file.sync_data()?;
         let mut block = vec![0; Self::STEP_BYTES];
-        // Before the punch: from memory it would be all ones either way, and this is to go to the device.
+        // Test this before punching, while the range still has data on the device.
         let reads_device =
             supported(file.read_exact_at_device(&mut block, step))? && block.iter().all(|&byte| byte == 1);
         let before = file.allocated_bytes()?;
@@ -72,29 +69,29 @@ impl Fitness {
         Ok(Self { preallocates, punches, tells_holes, reads_device })
     }
 
-    /// What it lacks, and what that costs: one sentence each, for people. Empty for a fit filesystem.
+    /// One message for each missing capability and its consequence.
     pub fn lacks(&self) -> Vec<&'static str> {
         let mut lacks = Vec::new();
         if !self.preallocates {
-            lacks.push("it cannot set room aside ahead: when it fills up, a write may fail that was promised room");
+            lacks.push("preallocation is not supported: writes may fail unexpectedly when the disk is nearly full");
         }
         if !self.punches {
             lacks.push(
-                "it cannot give back a part of a file: what is deleted takes room until everything near it is deleted",
+                "hole punching is not supported: space is reclaimed only when a whole segment has been deleted",
             );
         }
         if self.punches && !self.tells_holes {
-            lacks.push("it cannot tell where a file has holes: a start takes longer");
+            lacks.push("SEEK_DATA is not supported: startup is slower");
         }
         if !self.reads_device {
             lacks
-                .push("it cannot be read past the page cache: after a failed write a start believes what memory shows");
+                .push("direct I/O is not supported: recovery after a failed write relies on the page cache");
         }
         lacks
     }
 }
 
-/// Whether it was done; another failure than `Unsupported` stays one.
+/// Maps `Unsupported` to false and passes other errors on.
 fn supported(result: io::Result<()>) -> io::Result<bool> {
     match result {
         Ok(()) => Ok(true),
@@ -117,20 +114,20 @@ mod tests {
     }
 
     #[test]
-    fn what_a_filesystem_cannot_is_found_and_said() {
+    fn missing_capabilities_are_reported() {
         let fit = Fitness { preallocates: true, punches: true, tells_holes: true, reads_device: true };
         assert_eq!(examine(FaultPlan::default()).1.unwrap(), fit);
         assert_eq!(fit.lacks(), [""; 0]);
         let unpunched = examine(FaultPlan { punches: false, ..FaultPlan::default() }).1.unwrap();
         assert_eq!(unpunched, Fitness { punches: false, tells_holes: false, ..fit });
-        assert_eq!(unpunched.lacks().len(), 1, "that it tells no holes follows from it");
+        assert_eq!(unpunched.lacks().len(), 1, "missing SEEK_DATA is implied by missing hole punching");
         let (files, undirect) = examine(FaultPlan { device_reads: false, ..FaultPlan::default() });
         assert_eq!(undirect.unwrap(), Fitness { reads_device: false, ..fit });
         assert_eq!(files.list(Path::new("/drive")).unwrap(), [], "nothing is left behind");
     }
 
     #[test]
-    fn a_failing_disk_is_an_error_and_what_is_left_of_a_try_does_not_spoil_the_next() {
+    fn failed_probe_does_not_affect_the_next() {
         let (files, full) = examine(FaultPlan { capacity_bytes: 4096, ..FaultPlan::default() });
         assert_eq!(full.unwrap_err().kind(), io::ErrorKind::StorageFull);
         files.set_plan(FaultPlan::default());
@@ -141,10 +138,10 @@ mod tests {
     }
 
     #[test]
-    fn this_machines_filesystem_is_examined() {
+    fn real_filesystem_can_be_probed() {
         let dir = tempfile::tempdir().unwrap();
         let found = Fitness::examine(&RealFiles, dir.path()).unwrap();
-        // Whatever it can: a filesystem that tells holes has made one.
+        // On any filesystem, finding a hole requires punching one.
         assert!(found.punches || !found.tells_holes, "{found:?}");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }

@@ -1,11 +1,12 @@
-//! A filesystem whose hanging is an error: for whoever writes to several disks from one thread, and knows what to do when one fails.
+//! A filesystem wrapper that turns hung calls into errors, for callers that write to several disks from one thread.
 //!
 //! ```text
-//! call --> a thread of its own --in time--> its answer
-//!                              \--late----> TimedOut, and so at once for all in that directory, until the late one is back
+//! call --> new thread --in time--> result
+//!                      \--late----> TimedOut; further calls in that directory fail at once until it returns
 //! ```
-//! What was given up may still happen. Nothing begun later in its directory can overtake it. A thread for each call is for few and
-//! long calls; plain reads, which are many and short, wait as they always do.
+//!
+//! A call that timed out may still take effect, but no later call in its directory can overtake it. Each call spawns a
+//! thread, which suits few, long operations. Buffered reads are frequent and short, so they have no timeout.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,7 +21,7 @@ use bytes::Bytes;
 
 use super::{DirEntry, File, Files, Space};
 
-/// Another filesystem, with a bound on how long a call may take.
+/// Wraps a filesystem with a timeout for each call.
 #[derive(Debug)]
 pub struct ImpatientFiles {
     files: Arc<dyn Files>,
@@ -37,7 +38,7 @@ struct ImpatientFile {
 #[derive(Debug)]
 struct Calls {
     patience: Duration,
-    /// Those that were given up, by their directories.
+    /// The threads of timed-out calls, by directory.
     late: Mutex<BTreeMap<PathBuf, Vec<JoinHandle<()>>>>,
 }
 
@@ -53,16 +54,16 @@ impl Calls {
         T: Send + 'static,
     {
         let hangs =
-            || io::Error::new(io::ErrorKind::TimedOut, format!("the disk has not answered within {:?}", self.patience));
+            || io::Error::new(io::ErrorKind::TimedOut, format!("disk I/O timed out after {:?}", self.patience));
         if self.late().contains_key(dir) {
             return Err(hangs());
         }
         let ((done, answer), on) = (sync_channel(1), Arc::clone(on));
         let thread = thread::Builder::new().spawn(move || {
             let answer = call(&on);
-            // Before the answer, so that a file is closed when its owner drops it.
+            // Drop this reference before sending the result, so that the owner's drop closes the file.
             drop(on);
-            // Who has given up needs none.
+            // The caller may have timed out.
             drop(done.send(answer));
         })?;
         match answer.recv_timeout(self.patience) {
@@ -72,7 +73,7 @@ impl Calls {
                 Err(hangs())
             }
             Err(RecvTimeoutError::Disconnected) => {
-                resume_unwind(thread.join().expect_err("it ended without an answer"))
+                resume_unwind(thread.join().expect_err("the thread panicked"))
             }
         }
     }
@@ -85,7 +86,6 @@ impl Calls {
 }
 
 impl ImpatientFiles {
-    /// These files, each call waited for so long.
     pub fn shared(files: Arc<dyn Files>, patience: Duration) -> Arc<dyn Files> {
         Arc::new(Self { files, calls: Arc::new(Calls { patience, late: Mutex::default() }) })
     }
@@ -211,7 +211,7 @@ mod tests {
     use crate::files::faulty::{FaultPlan, FaultyFiles, Operation};
 
     #[test]
-    fn a_directory_that_hangs_fails_until_it_has_answered_and_others_do_not() {
+    fn hung_directory_fails_fast_without_affecting_others() {
         let disk = FaultyFiles::new(1, FaultPlan::default());
         let files = ImpatientFiles::shared(disk.shared(), Duration::from_secs(2));
         let [sick, well] = ["/sick", "/well"].map(|dir| {
@@ -232,9 +232,9 @@ mod tests {
         drop(closed);
         let began = Instant::now();
         while sick.sync_data().is_err() {
-            assert!(began.elapsed() < Duration::from_secs(60), "it is asked again once it has answered");
+            assert!(began.elapsed() < Duration::from_secs(60), "calls resume after the hung call returns");
             thread::yield_now();
         }
-        assert_eq!(files.list(Path::new("/sick")).unwrap().len(), 1, "what was refused has not happened");
+        assert_eq!(files.list(Path::new("/sick")).unwrap().len(), 1, "the rejected removal had no effect");
     }
 }

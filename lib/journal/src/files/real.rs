@@ -1,4 +1,4 @@
-//! A real filesystem, by way of the kernel.
+//! The implementation of the filesystem interface on the operating system.
 
 use std::fs;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -15,21 +15,17 @@ use rustix::io::{Errno, ReadWriteFlags};
 
 use super::{DirEntry, File, Files, Space, direct};
 
-/// How often this process has asked for something to be made durable. There is one process, so there is one of these; to count takes
-/// nothing beside what is counted.
 static SYNCS: AtomicU64 = AtomicU64::new(0);
 
-/// How often this process has synced a file or a directory, whatever came of it.
+/// The number of file and directory syncs that this process has attempted.
 pub fn syncs() -> u64 {
     SYNCS.load(Ordering::Relaxed)
 }
 
-/// The machine's filesystems.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealFiles;
 
 impl RealFiles {
-    /// Shared, as everyone takes it.
     pub fn shared() -> Arc<dyn Files> {
         Arc::new(Self)
     }
@@ -37,7 +33,7 @@ impl RealFiles {
 
 impl Files for RealFiles {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        // What is stored is nobody else's business on this machine.
+        // Stored data must not be readable by other local users.
         let file = fs::OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)?;
         Ok(Arc::new(RealFile { file, direct: OnceLock::new() }))
     }
@@ -55,7 +51,7 @@ impl Files for RealFiles {
         let mut entries = Vec::new();
         for entry in fs::read_dir(path)? {
             let entry = entry?;
-            // Names that are not UTF-8 are nobody's here; they are still shown.
+            // Cairn creates only UTF-8 names, but others are listed too.
             let name = entry.file_name().to_string_lossy().into_owned();
             entries.push(DirEntry { name, is_dir: entry.file_type()?.is_dir() });
         }
@@ -83,20 +79,20 @@ impl Files for RealFiles {
     }
 }
 
-/// How many parts one system call takes at most (IOV_MAX on Linux).
+/// IOV_MAX on Linux.
 const PARTS_MAX: usize = 1024;
 
 #[derive(Debug)]
 struct RealFile {
     file: fs::File,
-    /// The same file, opened past the page cache, once somebody asks; `None` where the filesystem cannot.
+    /// The same file with `O_DIRECT`, opened on first use. `None` if that is not supported.
     direct: OnceLock<Option<fs::File>>,
 }
 
 impl RealFile {
     fn direct(&self) -> io::Result<&fs::File> {
         if self.direct.get().is_none() {
-            // Through /proc, so that a file which was renamed or removed meanwhile is still the same one.
+            // Reopen through /proc, which works even if the file was renamed or removed.
             let path = PathBuf::from(format!("/proc/self/fd/{}", self.file.as_raw_fd()));
             let flags = OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC;
             let opened = match rustix::fs::open(&path, flags, Mode::empty()) {
@@ -104,7 +100,7 @@ impl RealFile {
                 Err(Errno::INVAL | Errno::NOENT | Errno::OPNOTSUPP) => None,
                 Err(error) => return Err(error.into()),
             };
-            // Two threads may both have opened it; one of the two is closed again.
+            // If two threads raced, the second descriptor is closed.
             drop(self.direct.set(opened));
         }
         self.direct.get().and_then(Option::as_ref).ok_or_else(|| io::ErrorKind::Unsupported.into())
@@ -113,7 +109,7 @@ impl RealFile {
 
 impl File for RealFile {
     fn write_all_vectored_at_device(&self, parts: &[Bytes], offset: u64) -> io::Result<()> {
-        // That no descriptor or no memory is left for the quicker way is no reason for a write to fail.
+        // Fall back to buffered I/O if direct I/O is unsupported or lacks a descriptor or memory.
         if direct::is_fit(parts, offset)
             && let Ok(file) = self.direct()
         {
@@ -155,7 +151,7 @@ impl File for RealFile {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(read) => filled += read,
                 Err(Errno::INTR) => {}
-                // Not in memory, or a kernel or filesystem that cannot promise not to wait.
+                // A cache miss, or `RWF_NOWAIT` is not supported.
                 Err(Errno::AGAIN | Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => return Ok(false),
                 Err(error) => return Err(error.into()),
             }
@@ -164,7 +160,7 @@ impl File for RealFile {
     }
 
     fn will_read(&self, offset: u64, length: u64) {
-        // A filesystem that takes no advice reads as it did.
+        // The advice is optional, so errors are ignored.
         rustix::fs::fadvise(&self.file, offset, NonZeroU64::new(length), Advice::WillNeed).unwrap_or_default();
     }
 
@@ -184,7 +180,7 @@ impl File for RealFile {
     fn allocate_range(&self, offset: u64, length: u64) -> io::Result<()> {
         match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), offset, length) {
             Ok(()) => Ok(()),
-            // The room is then not reserved, and a write may find none: an error like any other.
+            // Without fallocate the space is not reserved, and a later write may fail with an ordinary error.
             Err(Errno::OPNOTSUPP | Errno::NOSYS) if self.len()? < offset + length => self.file.set_len(offset + length),
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
             Err(error) => Err(error.into()),
@@ -200,7 +196,7 @@ impl File for RealFile {
     }
 
     fn next_data(&self, offset: u64) -> io::Result<Option<u64>> {
-        // The cursor that this moves is used by nobody: every read and write names its offset.
+        // Moving the file cursor is harmless, because all I/O is positional.
         match rustix::fs::seek(&self.file, SeekFrom::Data(offset)) {
             Ok(data) => Ok(Some(data)),
             Err(Errno::NXIO) => Ok(None),
@@ -219,7 +215,7 @@ impl File for RealFile {
 
     fn allocated_bytes(&self) -> io::Result<u64> {
         let stat = rustix::fs::fstat(self.file.as_fd())?;
-        // The kernel counts in units of 512 bytes, whatever the block is.
+        // `st_blocks` is always in units of 512 bytes.
         Ok(u64::try_from(stat.st_blocks).unwrap_or(0) * 512)
     }
 

@@ -1,6 +1,6 @@
 //! The metadata reserve of a drive: one preallocated file that takes over when the filesystem has no free space.
 //!
-//! [`Reserve`] is a [`Files`] for the paths below a drive's directory. While the filesystem has space, every call passes
+//! [`Reserve`] is a [`FileSystem`] for the paths below a drive's directory. While the filesystem has space, every call passes
 //! through. When creating or extending a file fails for lack of space, the rest of that file is stored in the reserve:
 //!
 //! ```text

@@ -1,4 +1,4 @@
-//! One line about one record, as group headers and footers list them: its name, place and lengths.
+//! The index entries of group headers and footers: one record's name, offset and lengths.
 
 use std::ops::Range;
 
@@ -10,23 +10,22 @@ use crate::record::{HEAD_BYTES_MAX, RecordInfo};
 
 const FIXED_BYTES: usize = 22;
 
-/// The kind's byte has the kind in its lower bits, and above these the step inside the block where the record begins.
+/// The kind byte holds the kind in its low bits, and above them the record's offset within its block, in steps.
 const KIND_BITS: u32 = 2;
 
-/// What a line is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum EntryKind {
-    /// A record that was there when the line was written. It may have been punched since.
+    /// Live when the entry was written. It may have been punched since.
     Record = 0,
-    /// A record, or bytes, that were not sound any more.
+    /// A corrupt record or byte range.
     Damaged = 1,
-    /// A record that had been punched. (A header that reads zero may be a written zero, which is no hole: without this
-    /// line the next start would take it for a record.)
+    /// A punched record. An envelope overwritten with zeros is not a hole, so without this entry recovery would
+    /// consider the record live.
     Gone = 2,
 }
 
-/// What is known of a record without reading it. Only a damaged stretch may be without a name.
+/// Describes a record. Only a damaged range can have no name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub sequence: u64,
@@ -50,7 +49,6 @@ impl Entry {
         stored_bytes(self.length)
     }
 
-    /// Where its last block ends.
     pub fn end(&self) -> u64 {
         whole_blocks(self.offset + self.length)
     }
@@ -59,18 +57,18 @@ impl Entry {
         !self.offset.is_multiple_of(BLOCK_BYTES)
     }
 
-    /// Whether the record lies where one of its length may.
+    /// Whether the offset is valid for a record of this length.
     fn is_aligned(&self) -> bool {
         let one_block = self.offset / BLOCK_BYTES == (self.offset + self.length - 1) / BLOCK_BYTES;
         !self.begins_inside() || (self.offset.is_multiple_of(STEP_BYTES) && is_small(self.length) && one_block)
     }
 
-    /// The version of a header or footer that lists these records.
+    /// The format version required for this list.
     pub fn version(list: &[Self]) -> u8 {
         if list.iter().any(Self::begins_inside) { VERSION_SHARED } else { VERSION }
     }
 
-    /// The record, if this is one and neither damaged nor gone.
+    /// Returns `None` for damaged and deleted entries.
     pub fn info(&self, segment: u32) -> Option<RecordInfo> {
         let name = self.name.filter(|_| self.kind == EntryKind::Record)?;
         let body_start = crate::record::body_start(&name, self.head_bytes as usize);
@@ -79,7 +77,7 @@ impl Entry {
     }
 
     pub fn encode(&self, bytes: &mut Vec<u8>) {
-        assert!(self.is_aligned(), "records begin where blocks begin, or small ones at a step inside");
+        assert!(self.is_aligned(), "records are block-aligned, or step-aligned if small");
         let block = u32::try_from(self.offset / BLOCK_BYTES).expect("a segment has at most 2^16 blocks");
         let length = u32::try_from(self.length).expect("a record is shorter than a segment, which is below 4 GiB");
         bytes.extend_from_slice(&self.sequence.to_be_bytes());
@@ -92,7 +90,7 @@ impl Entry {
         bytes.extend_from_slice(self.name_bytes());
     }
 
-    /// Takes one entry from the front; `None` when it makes no sense.
+    /// Consumes one entry. Returns `None` if it is invalid.
     fn decode(fields: &mut Fields<'_>, version: u8) -> Option<Self> {
         let sequence = fields.u64()?;
         let block = u64::from(fields.u32()?) * BLOCK_BYTES;
@@ -120,8 +118,7 @@ impl Entry {
         (fits && length > 0 && entry.is_aligned()).then_some(entry)
     }
 
-    /// Decodes exactly `count` entries that follow each other inside `range`; `None` when there are more, fewer, or
-    /// when they overlap.
+    /// Decodes exactly `count` ordered, non-overlapping entries within `range`, or returns `None`.
     pub fn decode_list(bytes: &[u8], count: usize, range: Range<u64>, version: u8) -> Option<Vec<Self>> {
         if count > bytes.len() / FIXED_BYTES {
             return None;

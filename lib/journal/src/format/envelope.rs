@@ -1,5 +1,5 @@
-//! What stands before a record's bytes. It binds name and head to their place, and is bound to its segment, so that it
-//! can be found and believed even when the header of its group is lost.
+//! The envelope in front of each record. It binds the name and header to a segment and offset, so that the record can
+//! be found and verified even if its group header is lost.
 
 use bytes::Bytes;
 use cairn_core::WallTime;
@@ -13,7 +13,7 @@ const MAGIC: [u8; 8] = *b"CAIRNREC";
 const CONTEXT: &str = "cairn 2026 journal record envelope v1";
 const SUMMED: usize = 64;
 
-/// What an envelope takes beside name and head.
+/// The size of an envelope, excluding name and header.
 pub(crate) const ENVELOPE_BYTES: usize = SUMMED + CHECKSUM_BYTES;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub(crate) struct Envelope {
 }
 
 impl Envelope {
-    /// Envelope, name and head in one piece: everything before the body.
+    /// Encodes the envelope, name and header.
     pub fn encode(&self, key: &SegmentKey, head: &[u8]) -> Bytes {
         assert_eq!(head.len(), self.head_bytes as usize);
         let name = self.name.as_bytes();
@@ -51,8 +51,8 @@ impl Envelope {
         Bytes::from(bytes)
     }
 
-    /// How many bytes must be read to judge the record that begins like this: envelope, name and head. Nothing is
-    /// believed yet, but what is returned is bounded.
+    /// The combined length of the envelope, name and header of the record that starts with `front`. The value is
+    /// bounded but not yet verified.
     pub fn peek(front: &[u8]) -> Look<usize> {
         if front.len() < ENVELOPE_BYTES {
             return Look::Bad;
@@ -67,8 +67,8 @@ impl Envelope {
         Look::Sound(ENVELOPE_BYTES + front[9] as usize + head_bytes)
     }
 
-    /// Where in a block small records seem to begin: where most of the segment's nonce stands at its place. So no flipped
-    /// bit has a record overlooked and its block given back, and nobody can store bytes that pass for one.
+    /// The offsets in a block at which small records appear to start, because more than half of the nonce bytes match.
+    /// A bit flip therefore cannot hide a record and cause its block to be freed, and clients cannot forge a match.
     pub fn beginnings<'a>(block: &'a [u8], key: &'a SegmentKey) -> impl Iterator<Item = usize> + 'a {
         let steps = (0..=block.len() - ENVELOPE_BYTES).step_by(STEP_BYTES as usize);
         steps.filter(|at| {
@@ -77,7 +77,7 @@ impl Envelope {
         })
     }
 
-    /// Judges what stands at `offset` of a segment; `bytes` must hold what [`Self::peek`] asked for.
+    /// Decodes the record at `offset`. `bytes` must have at least the length that [`Self::peek`] returned.
     pub fn decode(bytes: &[u8], key: &SegmentKey, offset: u64) -> Look<Self> {
         let length = match Self::peek(bytes) {
             Look::Sound(length) if length <= bytes.len() => length,
@@ -109,12 +109,12 @@ impl Envelope {
         bounded.then_some((key, Self { name, offset, sequence, written, head_bytes, body_bytes }))
     }
 
-    /// Where the body begins, counted from the first byte.
+    /// The offset of the body within the record.
     pub fn body_start(&self) -> u64 {
         crate::record::body_start(&self.name, self.head_bytes as usize)
     }
 
-    /// The line that headers and footers have about this record.
+    /// The record's entry in group headers and footers.
     pub fn entry(&self) -> Entry {
         Entry {
             sequence: self.sequence,

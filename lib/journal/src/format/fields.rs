@@ -1,5 +1,4 @@
-//! Takes fixed fields from the front of a slice. Every step checks what is left, so no length is believed before it is
-//! known to fit.
+//! A bounds-checked reader of fixed-size fields.
 
 pub(super) struct Fields<'a>(pub &'a [u8]);
 
@@ -26,7 +25,7 @@ impl<'a> Fields<'a> {
         self.array().map(u64::from_be_bytes)
     }
 
-    /// Reserved bytes must be zero: a later layout that gives them a meaning must not be misread.
+    /// Consumes reserved bytes, which must be zero so that a future layout is not misread.
     pub fn zeros(&mut self, count: usize) -> Option<()> {
         self.bytes(count)?.iter().all(|&byte| byte == 0).then_some(())
     }

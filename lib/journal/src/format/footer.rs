@@ -1,5 +1,5 @@
-//! The footer of a sealed segment: a line about every record, so that a start need not read the segment. It ends with
-//! the file: the trailer is found there, and says how long the footer is.
+//! The footer of a sealed segment. It lists all records, so recovery need not scan the segment. A fixed-size trailer at
+//! the end of the file gives the footer's length.
 
 use super::fields::Fields;
 use super::{BLOCK_BYTES, CHECKSUM_BYTES, Entry, Look, Newer, SegmentKey, VERSION_SHARED, checksum, whole_blocks};
@@ -9,17 +9,15 @@ const MAGIC: [u8; 8] = *b"CAIRNEND";
 const CONTEXT: &str = "cairn 2026 journal footer v1";
 const SUMMED: usize = 80;
 
-/// The fixed part at the very end of the file.
 const FOOTER_TRAILER_BYTES: usize = SUMMED + CHECKSUM_BYTES;
 
-/// The fixed part of a footer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Trailer {
     pub key: SegmentKey,
     pub owner: OwnerKind,
-    /// Where the footer begins: where records end.
+    /// The start of the footer, which is the end of the records.
     pub offset: u64,
-    /// The number of the record that would have come next.
+    /// The sequence number after the segment's last record.
     pub next_sequence: u64,
     pub count: u32,
     pub entries_bytes: u32,
@@ -32,12 +30,12 @@ pub(crate) struct Footer {
 }
 
 impl Footer {
-    /// What a footer takes, whose entries take so many bytes.
+    /// The size of a footer with entries of this total size.
     pub fn stored_bytes(entries_bytes: usize) -> u64 {
         whole_blocks((entries_bytes + FOOTER_TRAILER_BYTES) as u64)
     }
 
-    /// Whole blocks: entries, zeros, trailer.
+    /// Encodes entries, padding and trailer as whole blocks.
     pub fn encode(key: SegmentKey, owner: OwnerKind, offset: u64, next_sequence: u64, entries: &[Entry]) -> Vec<u8> {
         let mut bytes = Vec::new();
         for entry in entries {
@@ -63,8 +61,8 @@ impl Footer {
         bytes
     }
 
-    /// Whether the last block of a file may end in a trailer, and where the footer would begin then. Nothing is believed
-    /// yet, but the footer is known to lie inside the file.
+    /// The start of the footer, if the file's last block appears to end in a trailer. The offset is within the file but
+    /// not yet verified.
     pub fn peek(last_block: &[u8], file_bytes: u64) -> Option<u64> {
         assert_eq!(last_block.len(), BLOCK_BYTES as usize);
         let trailer = &last_block[last_block.len() - FOOTER_TRAILER_BYTES..];
@@ -76,7 +74,7 @@ impl Footer {
         (start >= BLOCK_BYTES).then_some(start)
     }
 
-    /// Judges a footer that begins at `offset` and ends with the file.
+    /// Decodes a footer that spans from `offset` to the end of the file.
     pub fn decode(bytes: &[u8], ordinal: u32, offset: u64) -> Look<Self> {
         let Some(trailer_at) = bytes.len().checked_sub(FOOTER_TRAILER_BYTES) else { return Look::Bad };
         let (front, trailer) = bytes.split_at(trailer_at);

@@ -1,7 +1,7 @@
-//! The header of a group: what one write brought, and how far everything before it was durable.
+//! The group header: lists the records of one write, and the position up to which the journal was durable before it.
 //!
-//! Its checksum covers the header and the records' names, places and lengths, never their bytes: a record stands or falls
-//! by its own checksums.
+//! Its checksum covers the records' names, offsets and lengths but not their data, so each record is validated
+//! independently.
 
 use super::fields::Fields;
 use super::{BLOCK_BYTES, CHECKSUM_BYTES, Entry, Look, Newer, SegmentKey, VERSION_SHARED, checksum, whole_blocks};
@@ -11,10 +11,10 @@ const CONTEXT: &str = "cairn 2026 journal group header v1";
 const CLEAN: u8 = 1;
 const SUMMED: usize = 80;
 
-/// What a group header takes beside its entries.
+/// The size of a group header without entries.
 const GROUP_FIXED_BYTES: usize = SUMMED + CHECKSUM_BYTES;
 
-/// Up to where a journal was synced, when a group was written.
+/// The position up to which the journal was synced when a group was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct DurableEnd {
     pub segment: u32,
@@ -26,20 +26,20 @@ pub(crate) struct Group {
     pub offset: u64,
     pub first_sequence: u64,
     pub durable: DurableEnd,
-    /// Written when the journal was closed; has no records.
+    /// Marks a clean shutdown. Such a group has no records.
     pub clean: bool,
     pub entries: Vec<Entry>,
 }
 
 impl Group {
-    /// What the header of a group takes, whose entries take so many bytes.
+    /// The size of a group header with entries of this total size.
     pub fn header_bytes(entries_bytes: usize) -> u64 {
         whole_blocks((GROUP_FIXED_BYTES + entries_bytes) as u64)
     }
 
-    /// Whole blocks.
+    /// Encodes the header as whole blocks.
     pub fn encode(&self, key: &SegmentKey) -> Vec<u8> {
-        assert!(!self.clean || self.entries.is_empty(), "a clean mark has no records");
+        assert!(!self.clean || self.entries.is_empty(), "a clean shutdown marker has no records");
         let entries_bytes: usize =
             self.entries.iter().map(|entry| Entry::encoded_bytes(entry.name_bytes().len())).sum();
         let header_bytes = Self::header_bytes(entries_bytes) as usize;
@@ -67,8 +67,8 @@ impl Group {
         bytes
     }
 
-    /// Whether a block may be the first of a group header, and if so how many bytes the header has. Nothing of it is
-    /// believed yet, but the length is bounded by what the segment has left.
+    /// The header's length, if the block appears to start a group header. The value is at most `left_bytes` but not yet
+    /// verified.
     pub fn peek(block: &[u8], left_bytes: u64) -> Option<u64> {
         assert_eq!(block.len(), BLOCK_BYTES as usize);
         if block[..8] != MAGIC {
@@ -79,8 +79,8 @@ impl Group {
         (header_bytes <= left_bytes).then_some(header_bytes)
     }
 
-    /// Reads a header that stands at `offset` of a segment of `segment_bytes`. The nonce is returned, not compared: it
-    /// is how a segment whose own header is damaged is recognised.
+    /// Decodes the header at `offset`. The nonce is returned instead of checked, so that it can be recovered when the
+    /// segment header is damaged.
     pub fn decode(bytes: &[u8], ordinal: u32, offset: u64, segment_bytes: u64) -> Look<(SegmentKey, Self)> {
         if bytes.len() < GROUP_FIXED_BYTES || bytes[..8] != MAGIC {
             return Look::Bad;
@@ -120,7 +120,7 @@ impl Group {
         Some((SegmentKey { ordinal, nonce }, Self { offset, first_sequence, durable, clean, entries }))
     }
 
-    /// Where the next group begins.
+    /// The offset of the next group.
     pub fn end(&self) -> u64 {
         let entries_bytes = self.entries.iter().map(|entry| Entry::encoded_bytes(entry.name_bytes().len())).sum();
         self.entries.last().map_or(self.offset + Self::header_bytes(entries_bytes), Entry::end)

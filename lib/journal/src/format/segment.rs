@@ -1,4 +1,4 @@
-//! The first block of a segment: whose it is, which one, and the nonce that everything in it carries.
+//! The segment header: the first block, with the owner kind, ordinal and nonce.
 
 use cairn_core::WallTime;
 
@@ -19,7 +19,7 @@ pub(crate) struct SegmentHeader {
 }
 
 impl SegmentHeader {
-    /// One whole block.
+    /// Encodes the header as one block.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(BLOCK_BYTES as usize);
         bytes.extend_from_slice(&MAGIC);
@@ -37,7 +37,7 @@ impl SegmentHeader {
         bytes
     }
 
-    /// Reads the first block of a file that calls itself the segment of this ordinal.
+    /// Decodes the first block of the file named after `ordinal`.
     pub fn decode(block: &[u8], ordinal: u32) -> Look<Self> {
         assert_eq!(block.len(), BLOCK_BYTES as usize);
         if block.iter().all(|&byte| byte == 0) {
@@ -67,8 +67,8 @@ impl SegmentHeader {
         (version == VERSION).then_some(Self { key: SegmentKey { ordinal, nonce }, owner, segment_bytes, created })
     }
 
-    /// Whether a block may be what is left of a header that a crash tore: nothing but bytes of one, or zeros. Decides
-    /// only whether a file that is otherwise empty may be removed.
+    /// Whether the block could be a torn header, consisting only of header bytes and zeros. Used only to decide whether
+    /// an otherwise empty file can be removed.
     pub fn may_be_torn(block: &[u8]) -> bool {
         block[..8].iter().zip(MAGIC).all(|(&byte, magic)| byte == 0 || byte == magic)
             && block[SUMMED + CHECKSUM_BYTES..].iter().all(|&byte| byte == 0)

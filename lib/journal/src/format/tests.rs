@@ -1,4 +1,4 @@
-//! Every structure: there and back, and nothing else is taken for one.
+//! Round-trip and corruption tests for every on-disk structure.
 
 use bytes::Bytes;
 use cairn_core::WallTime;
@@ -16,7 +16,7 @@ fn key() -> impl Strategy<Value = SegmentKey> {
     (any::<u32>(), any::<[u8; 16]>()).prop_map(|(ordinal, nonce)| SegmentKey { ordinal, nonce })
 }
 
-/// Entries that follow each other from an offset on; small ones share blocks.
+/// Consecutive entries from an offset, with small ones sharing blocks.
 fn entries(start: u64) -> impl Strategy<Value = Vec<Entry>> {
     let lengths = prop_oneof![(0u32..5000, 0u64..20_000), (0u32..200, 0u64..1000)];
     let gap = prop_oneof![3 => Just(0), 1 => 0u64..3];
@@ -44,7 +44,7 @@ const SEGMENT: u64 = 64 * 1024 * 1024;
 
 proptest! {
     #[test]
-    fn segment_headers(key in key(), owner: [u8; 8], segment_bytes: u64, created: u64, flip in 0usize..80 * 8) {
+    fn segment_header_round_trips(key in key(), owner: [u8; 8], segment_bytes: u64, created: u64, flip in 0usize..80 * 8) {
         let header = SegmentHeader { key, owner: OwnerKind(owner), segment_bytes, created: WallTime(created) };
         let mut block = header.encode();
         prop_assert_eq!(SegmentHeader::decode(&block, key.ordinal), Look::Sound(header));
@@ -54,7 +54,7 @@ proptest! {
     }
 
     #[test]
-    fn groups(
+    fn group_header_round_trips(
         key in key(),
         first_sequence: u64,
         entries in entries(64 * BLOCK_BYTES),
@@ -68,7 +68,7 @@ proptest! {
         let durable = DurableEnd { segment: key.ordinal, offset: durable * BLOCK_BYTES };
         let group = Group { offset, first_sequence, durable, clean: entries.is_empty(), entries };
         let mut bytes = group.encode(&key);
-        prop_assert_eq!(bytes[8], if shares { 2 } else { 1 }, "the release before reads what it can");
+        prop_assert_eq!(bytes[8], if shares { 2 } else { 1 }, "version 2 is used only when required");
         prop_assert_eq!(Group::peek(&bytes[..BLOCK_BYTES as usize], SEGMENT), Some(bytes.len() as u64));
         prop_assert_eq!(Group::peek(&bytes[..BLOCK_BYTES as usize], bytes.len() as u64 - 1), None);
         prop_assert_eq!(Group::decode(&bytes, key.ordinal, offset, SEGMENT), Look::Sound((key, group.clone())));
@@ -84,7 +84,7 @@ proptest! {
     }
 
     #[test]
-    fn envelopes(
+    fn envelope_round_trips(
         key in key(),
         name in name(),
         numbers: (u64, u64, u32),
@@ -110,7 +110,7 @@ proptest! {
     }
 
     #[test]
-    fn footers(
+    fn footer_round_trips(
         key in key(),
         owner: [u8; 8],
         next_sequence: u64,
@@ -139,7 +139,7 @@ proptest! {
     }
 
     #[test]
-    fn foreign_bytes_are_nothing(bytes in proptest::collection::vec(any::<u8>(), 4096..=4096)) {
+    fn random_bytes_are_invalid(bytes in proptest::collection::vec(any::<u8>(), 4096..=4096)) {
         let key = SegmentKey { ordinal: 1, nonce: [0; 16] };
         prop_assert_eq!(SegmentHeader::decode(&bytes, 1), Look::Bad);
         prop_assert_eq!(Group::peek(&bytes, SEGMENT), None);
@@ -151,7 +151,7 @@ proptest! {
 }
 
 #[test]
-fn zeros_are_told_from_damage() {
+fn zeros_are_distinguished_from_corruption() {
     let zeros = Bytes::from(vec![0; BLOCK_BYTES as usize]);
     let key = SegmentKey { ordinal: 1, nonce: [0; 16] };
     assert_eq!(SegmentHeader::decode(&zeros, 1), Look::Zero);
@@ -159,8 +159,7 @@ fn zeros_are_told_from_damage() {
     assert_eq!(Envelope::decode(&zeros[..ENVELOPE_BYTES - 1], &key, 4096), Look::Bad);
 }
 
-/// The bytes that version 1 writes. When this fails, a release cannot read what the one before has written: raise the
-/// version and keep the old layout readable instead.
+/// If this fails, existing journals can no longer be read. Add a new version and keep the old layout readable.
 #[test]
 fn version_1_is_frozen() {
     let key = SegmentKey { ordinal: 7, nonce: *b"0123456789abcdef" };
@@ -184,7 +183,7 @@ fn version_1_is_frozen() {
     );
 }
 
-/// Three records in one block, as version 2 lists them.
+/// A group of three records in one block, which requires version 2.
 fn sharing() -> (SegmentKey, Group) {
     let key = SegmentKey { ordinal: 7, nonce: *b"0123456789abcdef" };
     let entry = |(sequence, offset)| Entry {
@@ -200,7 +199,6 @@ fn sharing() -> (SegmentKey, Group) {
     (key, Group { offset: 4096, first_sequence: 5, durable, clean: false, entries })
 }
 
-/// As above, for lists in which records share blocks.
 #[test]
 fn version_2_is_frozen() {
     let (key, group) = sharing();
@@ -213,7 +211,7 @@ fn version_2_is_frozen() {
 }
 
 #[test]
-fn in_version_1_no_record_begins_inside_a_block() {
+fn version_1_rejects_mid_block_offsets() {
     let (key, group) = sharing();
     let mut bytes = group.encode(&key);
     assert_eq!(Group::decode(&bytes, 7, 4096, SEGMENT), Look::Sound((key, group)));
@@ -230,9 +228,9 @@ fn in_version_1_no_record_begins_inside_a_block() {
     assert_eq!(resum(3), Look::Newer(Newer { found: 3, known: 2 }));
 }
 
-/// What a damaged or foreign list may say of a small record, and no writer does.
+/// No writer produces these lists, but a damaged one might contain them.
 #[test]
-fn records_inside_blocks_neither_overlap_nor_cross_a_boundary() {
+fn overlapping_and_block_crossing_records_are_rejected() {
     let (key, group) = sharing();
     let read = |change: fn(&mut [Entry])| {
         let mut changed = group.clone();
@@ -249,7 +247,7 @@ fn records_inside_blocks_neither_overlap_nor_cross_a_boundary() {
 }
 
 #[test]
-fn segment_names_are_of_one_shape() {
+fn segment_file_names_are_parsed_strictly() {
     assert_eq!(segment_file_name(7), "0000000007.segment");
     assert_eq!(segment_ordinal("0000000007.segment"), Some(7));
     assert_eq!(segment_ordinal("4294967295.segment"), Some(u32::MAX));

@@ -1,4 +1,4 @@
-//! The shell, over both kinds of disk and in both modes.
+//! Tests of the async handle, in both writer modes and on simulated and real disks.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -31,7 +31,7 @@ async fn append_all(handle: &JournalHandle, numbers: std::ops::Range<u64>) -> Ve
 }
 
 #[test]
-fn appends_gather_into_groups_and_all_are_answered() {
+fn concurrent_appends_are_group_committed() {
     for shell in [Shell::Thread, Shell::Task] {
         runtime().block_on(async {
             let files = disk(1);
@@ -59,7 +59,7 @@ fn appends_gather_into_groups_and_all_are_answered() {
 }
 
 #[test]
-fn one_seed_one_order() {
+fn task_mode_is_deterministic() {
     let places = || {
         runtime().block_on(async {
             let handle = start(&disk(1), Shell::Task);
@@ -70,7 +70,7 @@ fn one_seed_one_order() {
 }
 
 #[test]
-fn everybody_in_a_failed_group_is_told() {
+fn failed_sync_fails_every_append_in_group() {
     for shell in [Shell::Thread, Shell::Task] {
         runtime().block_on(async {
             let files = disk(1);
@@ -89,7 +89,7 @@ fn everybody_in_a_failed_group_is_told() {
 }
 
 #[test]
-fn submitted_records_are_written_in_order_and_answered_once() {
+fn submitted_records_complete_once_and_in_order() {
     runtime().block_on(async {
         let handle = start(&disk(1), Shell::Task);
         let (answers, mut answered) = tokio::sync::mpsc::unbounded_channel();
@@ -108,7 +108,7 @@ fn submitted_records_are_written_in_order_and_answered_once() {
 }
 
 #[test]
-fn the_queue_is_bounded() {
+fn queue_is_bounded() {
     runtime().block_on(async {
         let journal = open(&disk(1)).0;
         let handle = JournalHandle::start(journal, Shell::Task, "small", 10 * BLOCK_BYTES).unwrap();
@@ -120,11 +120,11 @@ fn the_queue_is_bounded() {
                 answered.fetch_add(1, Ordering::SeqCst);
             }
         };
-        // The writer's task has not run yet: five records of two blocks fill the queue.
+        // The writer task has not run yet, so five records of two blocks fill the queue.
         let taken = (0..10).take_while(|&number| handle.submit(append(number, 5000), count()).is_ok()).count();
         assert_eq!(taken, 5);
         assert!(matches!(handle.submit(append(9, 5000), count()), Err(JournalError::Busy)));
-        // An append waits for its turn, even one that is longer than the whole queue.
+        // `append` waits for space, even for a record larger than the queue.
         handle.append(append(99, 100_000)).await.unwrap();
         assert_eq!(answered.load(Ordering::SeqCst), 5);
         let error = handle.append(append(99, 2_000_000)).await.unwrap_err();
@@ -133,7 +133,7 @@ fn the_queue_is_bounded() {
 }
 
 #[test]
-fn punches_and_removals_go_through_the_writer() {
+fn handle_punches_records_and_removes_segments() {
     runtime().block_on(async {
         let files = disk(1);
         let journal = crate::tests::try_open(&files, options(1, 64 * 1024)).unwrap().0;
@@ -154,7 +154,7 @@ fn punches_and_removals_go_through_the_writer() {
 }
 
 #[test]
-fn a_dropped_handle_writes_what_is_queued_and_no_clean_mark() {
+fn dropped_handle_drains_queue_without_clean_marker() {
     let files = disk(1);
     runtime().block_on(async {
         let handle = start(&files, Shell::Task);
@@ -170,7 +170,7 @@ fn a_dropped_handle_writes_what_is_queued_and_no_clean_mark() {
 }
 
 #[test]
-fn the_real_disk_keeps_what_was_acknowledged() {
+fn acknowledged_records_survive_reopen_on_real_disk() {
     let dir = tempfile::tempdir().unwrap();
     let files: Arc<dyn Files> = RealFiles::shared();
     let options = || options(1, 8 * 1024 * 1024);
@@ -196,7 +196,7 @@ fn the_real_disk_keeps_what_was_acknowledged() {
             if round > 0 {
                 handle.close().await.unwrap();
             } else {
-                // Ends as a kill would, but only once the writer has let go of the files.
+                // No clean shutdown, but wait until the writer is idle.
                 handle.sync().await.unwrap();
             }
         });
@@ -204,11 +204,11 @@ fn the_real_disk_keeps_what_was_acknowledged() {
 }
 
 #[test]
-fn a_writer_that_fails_an_assertion_does_not_pass_for_a_closed_one() {
+fn writer_panic_poisons_journal() {
     for shell in [Shell::Thread, Shell::Task] {
         runtime().block_on(async {
             let handle = start(&disk(1), shell);
-            let failed: Shared<()> = handle.control(|_| panic!("as a broken invariant does")).await;
+            let failed: Shared<()> = handle.control(|_| panic!("simulated assertion failure")).await;
             assert!(matches!(*failed.unwrap_err(), JournalError::Closed));
             while handle.poisoned().is_none() {
                 tokio::task::yield_now().await;

@@ -1,4 +1,4 @@
-//! The writer's side of the queue: gathers what is there, writes it as one group, answers everyone.
+//! The writer loop: takes a batch from the queue, commits it as one group and completes its appends.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -17,17 +17,17 @@ use crate::place::Place;
 use crate::record::Append;
 use crate::writer::{GROUP_BYTES_MAX, GROUP_RECORDS_MAX};
 
-/// How many controls are taken between two groups, so that a long list of deletes does not hold up appends.
+/// Limits the control commands per batch, so that many deletes do not delay appends.
 const CONTROLS_MAX: usize = 32;
 
-/// From so many answers on it is a crowd, whose return is worth looking out for.
+/// The writer lingers only after a group of at least this many appends.
 const CROWD_MIN: usize = 16;
 
-/// How long a crowd is looked out for at most, and how often. The second bound is for clocks that stand still.
+/// Limits on lingering. The poll count bounds it if the clock does not advance.
 const LOOKOUT_MAX: Duration = Duration::from_micros(800);
 const LOOKS_MAX: usize = 1000;
 
-/// What is done with the journal between two groups.
+/// An operation on the journal that runs between groups.
 type Control = Box<dyn FnOnce(&mut Journal) + Send>;
 
 pub(super) enum Command {
@@ -46,7 +46,7 @@ impl Command {
     }
 }
 
-/// Answers exactly once: if nobody completes it, dropping it says that the journal is closed.
+/// Completes an append exactly once. If dropped, it completes with `Closed`.
 pub(super) struct Completion {
     done: Option<Box<dyn FnOnce(Shared<Place>) + Send>>,
     _room: OwnedSemaphorePermit,
@@ -68,31 +68,30 @@ impl Drop for Completion {
     }
 }
 
-/// Those who were answered last. Most callers that wait for their answer come back with the next record, one after the
-/// other; the first of them alone would cost the others a sync.
+/// Adaptive linger, based on the previous group. Its callers usually return one by one with their next records;
+/// committing the first alone would make the others wait for an extra sync.
 #[derive(Debug, Clone, Copy, Default)]
 struct Crowd {
-    /// How many there were.
     answered: usize,
-    /// How long they had waited for the device.
+    /// The duration of its write and sync.
     took: Duration,
 }
 
 impl Crowd {
-    /// Whether to look on, after so long in all and so long since the last one came: while they keep coming, and for no longer than
-    /// a sync more would cost.
+    /// Keep lingering while appends keep arriving, but no longer than another sync would take. `silence` is the time
+    /// since the last arrival.
     fn may_still_come(self, waited: Duration, silence: Duration) -> bool {
         let lookout = self.took.min(LOOKOUT_MAX);
         waited < lookout && silence < lookout / 4
     }
 
-    /// Whether so many may go without the others.
+    /// Whether a batch of this size should be committed without lingering.
     fn suffices(self, appends: usize) -> bool {
         appends == 0 || self.answered < CROWD_MIN || appends >= self.answered
     }
 }
 
-/// Since when the writer has been at one batch.
+/// The start time of the batch in progress.
 #[derive(Debug, Default)]
 pub(super) struct Busy(Mutex<Option<Elapsed>>);
 
@@ -109,25 +108,24 @@ pub(super) struct Worker {
     poisoned: Arc<OnceLock<Arc<str>>>,
     busy: Arc<Busy>,
     crowd: Crowd,
-    /// Whether it has a thread of its own, which may look out for a crowd.
+    /// Only a dedicated thread may linger.
     patient: bool,
-    /// Last, so that whoever learns of it finds the queue closed.
+    /// Declared last, so that the queue is closed before the poison becomes visible.
     _alarm: Alarm,
 }
 
-/// Says why nothing more is acknowledged when a failed assertion has ended the writer: else its journal would pass for one
-/// that somebody closed.
+/// Poisons the journal if the writer panics. Otherwise it would appear to have been closed normally.
 struct Alarm(Arc<OnceLock<Arc<str>>>);
 
 impl Drop for Alarm {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.0.get_or_init(|| Arc::from("its writer failed an assertion"));
+            self.0.get_or_init(|| Arc::from("the journal writer panicked"));
         }
     }
 }
 
-/// What was taken off the queue, to be done together.
+/// Commands that are processed together.
 #[derive(Default)]
 struct Batch {
     appends: VecDeque<Append>,
@@ -189,8 +187,8 @@ impl Worker {
         }
     }
 
-    /// Takes what is queued, up to one group's worth, and does it: appends first, since somebody waits for each. An
-    /// order between appends and controls has no meaning: a control names places, and those are known only after.
+    /// Processes up to one group of queued commands. Appends go first, because callers wait for them. Reordering is
+    /// safe: a control command can refer only to records that were already acknowledged.
     fn serve(&mut self, first: Command) -> ControlFlow<oneshot::Sender<Shared<()>>> {
         let mut batch = Batch::default();
         batch.add(first);
@@ -221,7 +219,7 @@ impl Worker {
         }
     }
 
-    /// Lets others run until the last crowd is back, for a moment at most.
+    /// Yields until the previous group's callers have returned or the linger limit is reached.
     fn look_out(&mut self, batch: &mut Batch) {
         let began = self.now();
         let mut last_came = began;
@@ -247,19 +245,19 @@ impl Worker {
         while !appends.is_empty() {
             match self.journal.writer.append_some(&mut appends) {
                 Ok(places) => {
-                    assert!(places.len() <= waiting.len(), "every append has somebody waiting");
+                    assert!(places.len() <= waiting.len(), "every append has a completion");
                     let answered = waiting.drain(..places.len());
                     answered.zip(places).for_each(|(done, place)| done.complete(Ok(place)));
                 }
                 Err(error) => {
-                    // Published before the answers, so that whoever gets one finds the cause.
+                    // Publish the poison first, so that a caller that sees the error also sees the cause.
                     self.publish_poison();
                     let error = Arc::new(error);
                     return waiting.into_iter().for_each(|done| done.complete(Err(error.clone())));
                 }
             }
         }
-        assert!(waiting.is_empty(), "everybody was answered");
+        assert!(waiting.is_empty(), "every append was completed");
     }
 
     fn publish_poison(&self) {
@@ -268,13 +266,13 @@ impl Worker {
         }
     }
 
-    /// The queue is closed before the mark is written, so that nothing can be written behind it. Commands that are
-    /// still queued are dropped, and with that answered.
+    /// Closes the queue before writing the clean shutdown marker, so that nothing follows it. Commands still queued
+    /// complete with `Closed`.
     fn close(mut self, done: oneshot::Sender<Shared<()>>) {
         self.room.close();
         self.queue.close();
         let result = self.journal.close().map_err(Arc::new);
-        // An asker that went away needs no answer.
+        // The caller may have been cancelled.
         drop(done.send(result));
     }
 }
@@ -290,12 +288,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crowd_is_looked_out_for_while_it_comes_and_a_few_are_not() {
+    fn group_commit_lingers_only_after_large_group() {
         let crowd = |answered| Crowd { answered, took: Duration::from_micros(400) };
         assert!(!crowd(64).suffices(1) && !crowd(64).suffices(63));
         assert!(crowd(64).suffices(64) && crowd(64).suffices(500));
-        assert!((1..CROWD_MIN).all(|few| crowd(few).suffices(1)), "a lone append waits for nobody");
-        assert!(crowd(64).suffices(0), "a control alone is not held up");
+        assert!((1..CROWD_MIN).all(|few| crowd(few).suffices(1)), "no linger after a small group");
+        assert!(crowd(64).suffices(0), "control commands do not linger");
         for (waited, silence, looks_on) in [(99, 99, true), (100, 100, false), (399, 5, true), (400, 5, false)] {
             assert_eq!(
                 crowd(64).may_still_come(Duration::from_micros(waited), Duration::from_micros(silence)),

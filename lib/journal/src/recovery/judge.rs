@@ -1,22 +1,22 @@
-//! Decides what is kept of a scanned segment. Pure: pieces in, a verdict out.
+//! Plans the recovery of a scanned segment: what to keep, report and truncate. No I/O.
 //!
 //! ```text
-//!         durable end named            last sound record
+//!          durable end                 last intact record
 //!               v                            v
 //! | A | B | bad | C | bad, torn | D | torn | |  torn  | zeros |
-//!   kept, bad is damage             kept       cut off
+//!   kept, bad is damage             kept       truncated
 //! ```
 //!
-//! Only what lies behind both the durable end and the last sound record is cut off: one flipped bit in the middle must
-//! not cost the acknowledged records after it. Where the device fails to read something nothing is cut at all: it may
-//! read it tomorrow.
+//! Only data after both the durable end and the last intact record is truncated, so that a bit flip in the middle does
+//! not discard later acknowledged records. If any read failed, nothing is truncated, because the error may be
+//! transient.
 
 use super::scan::{Piece, Scan, State};
 use super::{Damage, DamageKind};
 use crate::format::{BLOCK_BYTES, Entry, EntryKind};
 use crate::record::RecordInfo;
 
-/// What the owner is told.
+/// A result to report to the owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Told {
     Found(RecordInfo),
@@ -27,21 +27,21 @@ pub(super) enum Told {
 #[derive(Debug)]
 pub(super) struct Verdict {
     pub told: Vec<Told>,
-    /// What the footer will list.
+    /// The entries of the new footer.
     pub entries: Vec<Entry>,
-    /// Where the segment ends from now on.
+    /// The new end of the segment's records.
     pub end: u64,
-    /// What lies behind that end and is cut off.
+    /// The bytes after `end` that are truncated.
     pub cut_bytes: u64,
-    /// It was closed, and everything is as the close left it: it may be written to again, from `end` on.
+    /// The segment was closed cleanly and is unchanged, so appends can continue at `end`.
     pub resumable: bool,
-    /// The device failed somewhere: nothing may be cut or sealed.
+    /// A read failed, so the segment must not be truncated or sealed.
     pub unreadable: bool,
     pub next_sequence: u64,
 }
 
-/// `shown` is the whole segment as the kernel shows it, `kept` what lies behind the durable end as the device has it.
-/// `newest`: nothing was ever written behind this segment, so what is not sound at its end was in flight.
+/// `cached` is a scan of the whole segment through the page cache; `on_device` is a direct scan after the durable end.
+/// In the `newest` segment, invalid data at the end is a torn write.
 pub(super) fn judge(segment: u32, shown: &Scan, kept: &Scan, newest: bool) -> Verdict {
     let durable = durable_end(shown);
     let before = shown.pieces.iter().filter(|piece| piece.entry.offset < durable);
@@ -79,7 +79,7 @@ pub(super) fn judge(segment: u32, shown: &Scan, kept: &Scan, newest: bool) -> Ve
     verdict
 }
 
-/// Up to where a segment is known to have been synced, by what it says itself.
+/// The highest durable end recorded in the segment's own groups.
 pub(super) fn durable_end(shown: &Scan) -> u64 {
     shown.durable.max(BLOCK_BYTES)
 }
@@ -94,14 +94,14 @@ impl Verdict {
         let kept = entry.end() <= self.end;
         match piece.state {
             State::Sound => {
-                assert!(kept, "the segment ends behind its last sound record");
-                let info = entry.info(segment).expect("a sound record has a name");
+                assert!(kept, "the segment ends after its last intact record");
+                let info = entry.info(segment).expect("an intact record has a name");
                 self.told.push(Told::Found(info));
                 self.entries.push(entry);
             }
             State::Gone => {
-                // What never reached the device reads zero as well: better a false word than none about a record that
-                // may have been acknowledged.
+                // A write that never reached the device also reads as zeros. A false report is better than silence
+                // about a record that may have been acknowledged.
                 self.told.push(if bad == DamageKind::Torn { damage(bad) } else { Told::Gone });
                 if kept {
                     self.entries.push(Entry { kind: EntryKind::Gone, ..entry });

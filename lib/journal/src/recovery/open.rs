@@ -1,10 +1,10 @@
-//! Opens a journal: looks at every segment, decides, and only then changes anything.
+//! Opens a journal. All segments are inspected before anything is changed.
 //!
 //! ```text
-//! look     footers and headers; scan what has no footer, behind its durable end as the device has it
-//! decide   what is kept, cut, damaged; whether the newest segment may be written to again
-//! change   seal and sync what was scanned, remove what is empty
-//! tell     the owner, record by record
+//! inspect  read footers and headers; scan unsealed segments, with direct I/O after the durable end
+//! plan     decide what is kept, truncated or damaged, and whether the newest segment can be resumed
+//! apply    sync and seal scanned segments, remove empty ones
+//! report   pass each record to the owner
 //! ```
 
 use std::io;
@@ -28,26 +28,25 @@ use crate::sealed::{Holes, Presence, RollCall, read_footer};
 use crate::segments::{Counts, Segment, Segments};
 use crate::writer::{Active, Writer};
 
-/// What a file that is named like a segment turned out to be.
+/// The classification of a file that is named like a segment.
 enum Kind {
-    /// With a sound footer, which is read again when it is needed: there may be many.
+    /// Has a valid footer. Footers are read again later instead of being held in memory.
     Sealed,
-    /// To be scanned.
+    /// Must be scanned.
     Unsealed(SegmentKey, Footing),
-    /// Created and never used.
+    /// Created but never used.
     Stillborn,
-    /// The device failed where it would say what it is. It may hold anything, and is not said to hold nothing.
+    /// Could not be identified because of read errors. It may hold records.
     Unread,
-    /// Nothing of this journal is in it.
+    /// Contains no data of this journal.
     Unknown,
 }
 
-/// Why a segment is taken for one without a footer.
+/// Why a segment is treated as unsealed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Footing {
-    /// It has none.
     None,
-    /// The device failed where one would be. Nothing is written there: the next start may read it.
+    /// The footer could not be read. It must not be overwritten, because the next start may succeed.
     Unread,
 }
 
@@ -57,10 +56,10 @@ struct Opening<'a> {
     owner: &'a mut dyn Owner,
     recovery: Recovery,
     next_sequence: u64,
-    /// The highest ordinal in any name.
+    /// The highest ordinal in any file name.
     last_ordinal: Option<u32>,
     active: Option<Active>,
-    /// Found out with the first sealed segment: the whole journal lies on one filesystem.
+    /// Probed once, because the whole journal is on one filesystem.
     holes: Option<Holes>,
 }
 
@@ -77,12 +76,12 @@ pub(crate) fn open(
         Opening { segments, options, owner, recovery, next_sequence: 0, last_ordinal: None, active: None, holes: None };
     let ordinals = opening.sort_names(names);
 
-    // Look and decide.
+    // Inspect and plan.
     let mut kinds = Vec::with_capacity(ordinals.len());
     for &ordinal in &ordinals {
         kinds.push((ordinal, opening.look(ordinal)?));
     }
-    // What cannot be read may be the newest, so that nothing older is taken for a journal's end.
+    // An unreadable segment may be the newest, so an older one must not be treated as the tail.
     let ours = |kind: &Kind| matches!(kind, Kind::Sealed | Kind::Unsealed(..) | Kind::Unread);
     let newest = kinds.iter().rev().find(|(_, kind)| ours(kind)).map(|&(ordinal, _)| ordinal);
     let mut scanned = Vec::new();
@@ -96,7 +95,7 @@ pub(crate) fn open(
         }
     }
 
-    // Change and tell.
+    // Apply and report.
     let mut scanned = scanned.into_iter();
     let mut removed = false;
     for (ordinal, kind) in kinds {
@@ -119,11 +118,11 @@ pub(crate) fn open(
         let dir = &opening.segments.dir;
         opening.segments.files.sync_dir(dir).map_err(|source| JournalError::io("sync directory", dir, source))?;
     }
-    // Above everything that is named like a segment, whatever it is: none of it is in the way.
+    // Skip the ordinals of all files named like segments, including foreign ones, to avoid collisions.
     let next_ordinal = match opening.last_ordinal {
         None => 1,
         Some(last) => last.checked_add(1).ok_or_else(|| {
-            let source = io::Error::new(io::ErrorKind::InvalidData, "the last possible number is taken");
+            let source = io::Error::new(io::ErrorKind::InvalidData, "segment ordinals are exhausted");
             JournalError::io("number a new segment in", dir, source)
         })?,
     };
@@ -132,7 +131,7 @@ pub(crate) fn open(
     Ok((Journal::new(segments, writer), recovery))
 }
 
-/// Makes the directory where it is missing; says what lies in it.
+/// Lists the directory, creating it if necessary.
 fn prepare(files: &dyn Files, dir: &Path) -> Result<Vec<DirEntry>, JournalError> {
     match files.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -148,7 +147,7 @@ fn prepare(files: &dyn Files, dir: &Path) -> Result<Vec<DirEntry>, JournalError>
 }
 
 impl Opening<'_> {
-    /// The ordinals of what is named like a segment, ascending. Everything else is reported and left alone.
+    /// Returns the segment ordinals in ascending order, and records other names as foreign.
     fn sort_names(&mut self, names: Vec<DirEntry>) -> Vec<u32> {
         let mut ordinals = Vec::new();
         for entry in names {
@@ -167,7 +166,7 @@ impl Opening<'_> {
     fn open_file(&self, ordinal: u32) -> Result<(PathBuf, Arc<dyn File>, u64), JournalError> {
         let path = self.segments.path(ordinal);
         let file = self.segments.files.open(&path).map_err(|source| JournalError::io("open", &path, source))?;
-        let length = file.len().map_err(|source| JournalError::io("length of", &path, source))?;
+        let length = file.len().map_err(|source| JournalError::io("get the length of", &path, source))?;
         Ok((path, file, length))
     }
 
@@ -192,7 +191,7 @@ impl Opening<'_> {
             Ok(Look::Newer(newer)) => return Err(JournalError::newer(&path, newer)),
             Ok(Look::Zero | Look::Bad) | Err(_) => {}
         }
-        // Every group knows the nonce as well, so a bad header costs nothing.
+        // Every group header also has the nonce, so a damaged segment header loses nothing.
         let searched = find_key(&source, ordinal).map_err(|stop| stopped(&path, stop))?;
         if let Search::Found(key) = searched {
             return Ok(Kind::Unsealed(key, footing));
@@ -218,7 +217,7 @@ impl Opening<'_> {
         Ok(judge(key.ordinal, &shown, &kept, newest))
     }
 
-    /// A segment with a sound footer: told from that, with a look at small records alone. Says whether it was removed.
+    /// Recovers a sealed segment from its footer, reading only small records. Returns whether it was removed.
     fn take_sealed(&mut self, ordinal: u32) -> Result<bool, JournalError> {
         let (path, file, length) = self.open_file(ordinal)?;
         let Some(mut footer) = footer_of(&*file, ordinal, length, &path, self.options.owner)? else {
@@ -244,12 +243,12 @@ impl Opening<'_> {
             return Ok(holes);
         }
         let holes =
-            Holes::of(file, length).map_err(|source| JournalError::io("punch behind the end of", path, source))?;
+            Holes::of(file, length).map_err(|source| JournalError::io("probe hole punching in", path, source))?;
         self.holes = Some(holes);
         Ok(holes)
     }
 
-    /// A segment that was scanned: resumed, sealed, left alone or removed. Says whether it was removed.
+    /// Resumes, seals or removes a scanned segment, or leaves it unchanged. Returns whether it was removed.
     fn take_scanned(&mut self, key: SegmentKey, verdict: Verdict, newest: bool) -> Result<bool, JournalError> {
         let (path, file, length) = self.open_file(key.ordinal)?;
         self.recovery.segments_scanned += 1;
@@ -276,9 +275,10 @@ impl Opening<'_> {
             self.recovery.cut_bytes += verdict.cut_bytes;
             return self.remove(key.ordinal);
         }
-        // A footer would vouch for deletes that the device may not have. Without one the next start looks again.
+        // A footer must not record deletes that may not be durable. An unsealed segment is scanned again at the next
+        // start.
         let not_redone =
-            |error: &io::Error| tracing::warn!(path = %path.display(), %error, "deletes cannot be done again");
+            |error: &io::Error| tracing::warn!(path = %path.display(), %error, "failed to repeat deletes during recovery; the segment stays unsealed until the next start");
         let in_doubt =
             verdict.unreadable || undone::redo(&*file, &key, &verdict.entries).inspect_err(not_redone).is_err();
         sync_kept(&*file, &path)?;
@@ -306,7 +306,7 @@ impl Opening<'_> {
         Ok(false)
     }
 
-    /// Reports a file of which not even the name of its segment could be read, and leaves it for the next start.
+    /// Reports an unidentifiable segment file and leaves it for the next start.
     fn leave_unread(&mut self, ordinal: u32) -> Result<bool, JournalError> {
         let (_, _, length) = self.open_file(ordinal)?;
         self.recovery.clean = false;
@@ -350,7 +350,7 @@ impl Opening<'_> {
     }
 }
 
-/// What a footer's line is worth today: the record may have been punched since. Corrects the line.
+/// Checks whether a record in a footer was punched or damaged since, and updates the entry.
 fn look_at_sealed(roll: &mut RollCall<'_>, key: &SegmentKey, entry: &mut Entry, holes: Holes) -> Told {
     let ordinal = key.ordinal;
     let damaged = |kind| {
@@ -371,7 +371,7 @@ fn look_at_sealed(roll: &mut RollCall<'_>, key: &SegmentKey, entry: &mut Entry, 
     told
 }
 
-/// Live, punched and damaged bytes of a segment with these records.
+/// Computes a segment's space accounting from its entries.
 fn counts(entries: &[Entry], file: &dyn File, holes: Holes) -> Counts {
     let mut counts = Counts::default();
     let mut by_block = entries.chunk_by(|a, b| block_of(a.offset) == block_of(b.offset)).peekable();
@@ -395,15 +395,15 @@ fn counts(entries: &[Entry], file: &dyn File, holes: Holes) -> Counts {
     counts
 }
 
-/// How long the hole is of blocks in which nothing is left. A stretch has taken what follows along, up to the `next` record at most.
+/// The length of the hole at `blocks`. A batch punch may extend it up to the `next` record.
 fn given_back(file: &dyn File, blocks: &Range<u64>, next: u64) -> u64 {
-    // A filesystem that punches and cannot tell is believed to have done it.
+    // Without `SEEK_DATA`, assume that the blocks were punched.
     let end = file.next_data(blocks.start).map_or(blocks.end, |data| data.map_or(next, |data| data.min(next)));
-    // What a torn write or an overwritten record left there takes room.
+    // A torn write or a zeroed envelope still occupies space.
     if end < blocks.end { 0 } else { end - blocks.start }
 }
 
-/// The footer, if it is sound and this owner's. [`JournalError::Io`] where the device fails to read it.
+/// Returns the footer if it is valid, after checking its owner kind. Read errors are [`JournalError::Io`].
 fn footer_of(
     file: &dyn File,
     ordinal: u32,
@@ -421,8 +421,8 @@ fn footer_of(
     }
 }
 
-/// What was kept may be in the device's volatile memory only: it is synced before anybody is told, and before a footer
-/// vouches for it. (A footer whose sync fails is still shown by the kernel, and believed by the next start.)
+/// Recovered data may be only in the device's volatile cache. It is synced before it is reported and before a footer
+/// lists it: a footer whose sync fails stays in the page cache, and the next start would trust it.
 fn sync_kept(file: &dyn File, path: &Path) -> Result<(), JournalError> {
     file.sync_data().map_err(|source| JournalError::io("sync", path, source))
 }

@@ -1,8 +1,7 @@
-//! Walks through a segment that has no sound footer.
+//! Scans a segment that has no valid footer.
 //!
-//! From group to group where headers are sound. Behind a header that is not, block by block, until something is sound
-//! again: a record can be found by its own envelope, so a lost header costs nobody but itself. Small records share blocks
-//! and are looked for at every step inside.
+//! The scan follows the group headers. After an invalid header it continues block by block, and in steps within blocks
+//! of small records. Each record can be identified by its envelope, so a lost group header loses no record.
 
 use std::cell::Cell;
 use std::io;
@@ -18,24 +17,23 @@ use crate::format::{
 use crate::reader::look_at_head;
 use crate::record::RecordHead;
 
-/// So many unreadable stretches in one segment are not a bad block but a failing device: the start is given up.
+/// More read errors than this in one segment indicate a failing device, and recovery is aborted.
 const UNREADABLE_MAX: usize = 64;
 
-/// How much is read at once while nothing sound is in sight.
+/// The read size while searching for the next valid structure.
 const WINDOW_BYTES: u64 = 1024 * 1024;
 
-/// What a scan found at one stretch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
-    /// A record, sound as far as it was to be checked.
+    /// A record that passed all required checks.
     Sound,
-    /// A record that was punched.
+    /// A punched record.
     Gone,
-    /// A record that was punched, of which the device does not know.
+    /// A record whose punch is visible in the page cache but did not reach the device.
     Undone,
-    /// A record or bytes that are not sound.
+    /// A corrupt record or byte range.
     Bad,
-    /// The device failed to read it.
+    /// The read failed.
     Unreadable,
 }
 
@@ -47,17 +45,16 @@ pub(super) struct Piece {
 
 #[derive(Debug, Default)]
 pub(super) struct Scan {
-    /// In the order of their offsets.
+    /// In offset order.
     pub pieces: Vec<Piece>,
-    /// The furthest durable end that a group here names in this segment.
+    /// The highest durable end in this segment that one of its groups records.
     pub durable: u64,
-    /// Above every record's number.
+    /// Greater than every record's sequence number.
     pub next_sequence: u64,
-    /// Where a clean mark ends, if it is the last thing there is.
+    /// The end of the clean shutdown marker, if nothing follows it.
     pub clean_end: Option<u64>,
 }
 
-/// Why a segment was not scanned to its end.
 #[derive(Debug)]
 pub(super) enum Stop {
     Newer(Newer),
@@ -67,18 +64,18 @@ pub(super) enum Stop {
 pub(super) struct Scanner<'a> {
     source: &'a Source<'a>,
     key: SegmentKey,
-    /// Asked about bodies; `None` where these are known to have been durable.
+    /// Verifies record bodies. `None` if they are known to be durable.
     owner: Option<&'a mut dyn Owner>,
     scan: Scan,
     window: Option<(u64, Bytes)>,
-    /// The block in which the last record of a group began, and whether it could be read: small ones share it.
+    /// The last block read for a record, or `None` for its data if the read failed. Small records share it.
     shared: Option<(u64, Option<Bytes>)>,
-    /// Whether the block before this one was nothing: then as much is read at once as may be nothing, too.
+    /// Whether the previous block held nothing valid, in which case reads use a large window.
     lost: bool,
     unreadable: usize,
 }
 
-/// Scans from an offset to the end.
+/// Scans from an offset to the end of the segment.
 pub(super) fn scan<'a>(
     source: &'a Source<'a>,
     key: SegmentKey,
@@ -90,17 +87,16 @@ pub(super) fn scan<'a>(
     Ok(scanner.scan)
 }
 
-/// What came of looking for a segment's key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Search {
     Found(SegmentKey),
-    /// No group is sound, as far as the device could be read.
+    /// No valid group was found, and some blocks were unreadable.
     Unread,
-    /// No group is sound.
+    /// No valid group exists.
     Nothing,
 }
 
-/// The key of a segment whose own header is damaged, from the first group that is sound.
+/// Recovers the key of a segment with a damaged header from its first valid group.
 pub(super) fn find_key(source: &Source<'_>, ordinal: u32) -> Result<Search, Stop> {
     let key = SegmentKey { ordinal, nonce: [0; 16] };
     let mut scanner = Scanner::new(source, key, None);
@@ -126,19 +122,19 @@ impl<'a> Scanner<'a> {
         let mut at = from;
         while let Some(block_at) = self.source.next_block(at).map_err(Stop::Failed)? {
             at = self.step(block_at)?;
-            assert!(at > block_at, "a scan goes forward");
+            assert!(at > block_at, "the scan makes progress");
         }
         Ok(())
     }
 
-    /// Judges what begins at this block; says where to go on.
+    /// Processes whatever starts at this block and returns the next offset.
     fn step(&mut self, at: u64) -> Result<u64, Stop> {
         let Some(block) = self.block(at)? else {
             self.stray(at, State::Unreadable);
             return Ok(at + BLOCK_BYTES);
         };
         if block.iter().all(|&byte| byte == 0) {
-            // Zeros written ahead, most likely, and not the only ones.
+            // Probably zero-fill, which spans many blocks.
             self.lost = true;
             return Ok(at + BLOCK_BYTES);
         }
@@ -165,8 +161,8 @@ impl<'a> Scanner<'a> {
         Ok(at + BLOCK_BYTES)
     }
 
-    /// Judges what begins in a block whose group's header is lost; says whether any small record there is sound. The
-    /// first may have been deleted, and any may be damaged.
+    /// Finds the small records in a block whose group header is lost, and returns whether any is intact. Any of them
+    /// may be deleted or damaged.
     fn small_records(&mut self, at: u64, block: &Bytes) -> Result<bool, Stop> {
         let key = self.key;
         let mut beginnings = Vec::new();
@@ -210,7 +206,7 @@ impl<'a> Scanner<'a> {
         Ok(end)
     }
 
-    /// Judges the record that a group's header names.
+    /// Checks a record listed in a group header.
     fn judge(&mut self, entry: &Entry) -> Result<State, Stop> {
         let begin = block_of(entry.offset);
         let block = match &self.shared {
@@ -225,19 +221,19 @@ impl<'a> Scanner<'a> {
         }
         match self.record(entry.offset, Some(front))? {
             Some(head) if entry_of(&head) == *entry => self.verify(&head),
-            // Told apart from damage by the reading of the head's further blocks, which `record` has tried.
+            // `record` returns `None` for both read errors and corruption.
             _ if self.unreadable_at(entry) => Ok(State::Unreadable),
             _ => Ok(State::Bad),
         }
     }
 
-    /// Whether envelope and head cannot be read, rather than being wrong.
+    /// Whether reading a multi-block envelope and header fails.
     fn unreadable_at(&self, entry: &Entry) -> bool {
         let front_bytes = entry.info(self.key.ordinal).map_or(0, |info| info.body_start);
         front_bytes > BLOCK_BYTES && self.source.read(entry.offset, front_bytes).is_err()
     }
 
-    /// The sound record at an offset, if there is one.
+    /// Returns the record header at an offset, if it is valid.
     fn record(&mut self, at: u64, front: Option<Bytes>) -> Result<Option<RecordHead>, Stop> {
         let Some(front) = front else { return Ok(None) };
         let Look::Sound(needed) = Envelope::peek(&front) else { return Ok(None) };
@@ -258,7 +254,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Has the owner read the body, where that is called for.
+    /// Asks the owner to verify the body, if required.
     fn verify(&mut self, head: &RecordHead) -> Result<State, Stop> {
         let Some(owner) = &mut self.owner else { return Ok(State::Sound) };
         let (source, body_at) = (self.source, head.info.place.offset + head.info.body_start);
@@ -272,7 +268,7 @@ impl<'a> Scanner<'a> {
         Ok(if sound { State::Sound } else { State::Bad })
     }
 
-    /// The sound header of a group at a block, of whatever segment.
+    /// Returns the valid group header at a block. It may belong to another segment.
     fn group(&mut self, at: u64, block: &Bytes) -> Result<Option<(SegmentKey, Group)>, Stop> {
         let Some(header_bytes) = Group::peek(block, self.source.end - at) else { return Ok(None) };
         let header = if header_bytes == BLOCK_BYTES {
@@ -290,7 +286,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// One block, in large reads while nothing sound is in sight.
+    /// Reads one block, through the window while searching.
     fn block(&mut self, at: u64) -> Result<Option<Bytes>, Stop> {
         if let Some((start, window)) = &self.window
             && let Some(skip) = at.checked_sub(*start)
@@ -305,12 +301,12 @@ impl<'a> Scanner<'a> {
                 self.window = Some((at, window));
                 return Ok(Some(block));
             }
-            // A bad block somewhere in the window: the single blocks tell which.
+            // The window contains a bad block. Fall back to single blocks.
         }
         self.attempt(at, BLOCK_BYTES)
     }
 
-    /// `None` where the device fails, until it has failed too often.
+    /// Returns `None` on a read error, or fails after too many.
     fn attempt(&mut self, at: u64, length: u64) -> Result<Option<Bytes>, Stop> {
         match self.source.read(at, length) {
             Ok(bytes) => Ok(Some(bytes)),
@@ -331,7 +327,7 @@ impl<'a> Scanner<'a> {
         self.scan.pieces.push(Piece { entry, state });
     }
 
-    /// A block that is nothing known, joined with such blocks right before it.
+    /// Records an unrecognized block, merging it with the preceding range if possible.
     fn stray(&mut self, at: u64, state: State) {
         self.scan.clean_end = None;
         if let Some(last) = self.scan.pieces.last_mut()

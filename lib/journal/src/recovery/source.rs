@@ -1,4 +1,4 @@
-//! What a scan reads from: one segment's file, as the kernel shows it or as the device has it.
+//! Reads a segment during recovery, through the page cache or directly from the device.
 
 use std::cell::Cell;
 use std::io;
@@ -8,21 +8,20 @@ use bytes::Bytes;
 use crate::files::File;
 use crate::format::BLOCK_BYTES;
 
-/// Whose word is taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum View {
-    /// The kernel's: enough for what is known to have been synced.
+    /// Sufficient for data that is known to be synced.
     Kernel,
-    /// The device's: a failed sync leaves bytes in the kernel that the device never got.
+    /// Required for other data, because a failed sync leaves bytes in the page cache that the device never received.
     Device,
 }
 
 pub(super) struct Source<'a> {
     pub file: &'a dyn File,
     pub view: View,
-    /// The file's length in whole blocks: a record that is cut off is not one.
+    /// The file's length, rounded down to whole blocks.
     pub end: u64,
-    /// Whether the device could not be asked and the kernel was believed.
+    /// Set if direct I/O was unsupported and the page cache was used instead.
     pub device_unread: Cell<bool>,
 }
 
@@ -47,7 +46,7 @@ impl<'a> Source<'a> {
         Ok(Bytes::from(bytes))
     }
 
-    /// The next block that may hold something. Where the filesystem cannot tell, every block may.
+    /// The next block that is not in a hole. Without `SEEK_DATA`, that is every block.
     pub fn next_block(&self, at: u64) -> io::Result<Option<u64>> {
         if at >= self.end {
             return Ok(None);

@@ -1,13 +1,12 @@
-//! Deletes that only the kernel knows of.
+//! Repeats deletes that are visible in the page cache but not durable.
 //!
 //! ```text
-//! punch, a sync that fails    the kernel shows nothing, the device still has the record
-//! the next start              would list a record that no reader finds, or deny one that comes back later
+//! punch, then a failed sync   the page cache shows a hole, but the device still has the record
+//! the next start              would list a record that reads cannot find, or omit one that reappears later
 //! ```
 //!
-//! These deletes were acknowledged. So what was deleted from a segment is deleted once more, and synced this time, before
-//! anybody is told and before a footer vouches for it. Zeros alone are no proof of a delete: nothing is taken away that
-//! does not bear its marks.
+//! These deletes were acknowledged, so recovery repeats and syncs them before it reports records or writes a footer.
+//! Zeros alone do not prove a delete: only the traces that a punch leaves count.
 
 use std::io;
 
@@ -17,7 +16,7 @@ use crate::format::{BLOCK_BYTES, ENVELOPE_BYTES, Entry, EntryKind, Envelope, Loo
 use crate::place::Place;
 use crate::punch::punch;
 
-/// Marks what the device has, and the kernel shows as deleted.
+/// Marks the records that are intact on the device but deleted in the page cache.
 pub(super) fn mark(file: &dyn File, on_device: &mut Scan) {
     for piece in on_device.pieces.iter_mut().filter(|piece| piece.state == State::Sound) {
         match was_deleted(file, &piece.entry) {
@@ -28,7 +27,7 @@ pub(super) fn mark(file: &dyn File, on_device: &mut Scan) {
     }
 }
 
-/// Deletes again what was deleted. The caller syncs the file.
+/// Repeats the deletes. The caller syncs the file.
 pub(super) fn redo(file: &dyn File, key: &SegmentKey, entries: &[Entry]) -> io::Result<()> {
     for gone in entries.iter().filter(|entry| entry.kind == EntryKind::Gone) {
         if was_deleted(file, gone)? {
@@ -38,7 +37,8 @@ pub(super) fn redo(file: &dyn File, key: &SegmentKey, entries: &[Entry]) -> io::
     Ok(())
 }
 
-/// Whether the kernel shows what [`punch`] leaves behind: a hole, or an envelope of zeros before what it was the envelope of.
+/// Whether the page cache shows the result of [`punch`]: a hole, or a zeroed envelope followed by the rest of the
+/// record.
 fn was_deleted(file: &dyn File, entry: &Entry) -> io::Result<bool> {
     let block_end = block_of(entry.offset) + BLOCK_BYTES;
     let mut front = vec![0; entry.length.min(block_end - entry.offset) as usize];

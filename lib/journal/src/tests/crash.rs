@@ -1,4 +1,4 @@
-//! Arbitrary histories with a crash anywhere, against a model that remembers what was promised.
+//! Model-based test: random operations, faults and crashes, checked against the journal's guarantees.
 
 use std::collections::BTreeSet;
 
@@ -11,30 +11,29 @@ use crate::{DamageKind, Files as _};
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// Bodies of one call.
+    /// The body lengths of one group.
     Append(Vec<usize>),
-    /// Punches one of the records that are there, by index.
+    /// Punches a live record, chosen by index.
     Punch(usize),
-    /// Punches some that follow each other, one by one: whole blocks of small ones, and parts of them.
+    /// Punches consecutive records one by one, covering shared blocks fully or partly.
     PunchSome(usize, usize),
-    /// Punches the stretch around one of the records, where all are doomed but every so manyth.
+    /// Punches a batch around a record. Every n-th record is not a candidate.
     PunchStretch(usize, u64),
     Sync,
     RemoveBelow(u32),
-    /// The process ends without a word; the machine goes on.
+    /// The process is killed, but the page cache survives.
     Restart,
-    /// The process closes the journal and starts again.
+    /// A clean shutdown and restart.
     Close,
-    /// The power goes in the midst of one of the next changes.
+    /// The power fails during a later mutation.
     PowerOff(u64),
-    /// The power goes now.
+    /// The power fails now.
     Crash,
-    /// The next sync of a segment fails.
     FailSync,
     FailWrite,
-    /// The process starts again, and a read of a segment fails while it does.
+    /// A restart during which one segment read fails.
     FailRead,
-    /// Somebody else takes all the room, or gives it back.
+    /// Another program fills the disk or frees it.
     Full(bool),
 }
 
@@ -43,7 +42,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         10 => proptest::collection::vec(length, 1..6).prop_map(Step::Append),
         3 => proptest::collection::vec(2000usize..7000, 1..5).prop_map(Step::Append),
-        // Crowds, whose records share blocks.
+        // Many small records, which share blocks.
         5 => proptest::collection::vec(0usize..1500, 2..30).prop_map(Step::Append),
         4 => any::<usize>().prop_map(Step::Punch),
         3 => (any::<usize>(), 2usize..12).prop_map(|(first, count)| Step::PunchSome(first, count)),
@@ -61,14 +60,13 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What was promised about one record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Promise {
-    /// Acknowledged: it is there.
+    /// Acknowledged, so it must exist.
     There,
-    /// Perhaps written, perhaps deleted: either way, but never wrong.
+    /// The outcome is unknown. It may exist, but only with the correct data.
     Maybe,
-    /// Deleted, and that made durable: it never comes back.
+    /// Durably deleted, so it must not reappear.
     Gone,
 }
 
@@ -82,15 +80,15 @@ struct Run {
     places: BTreeMap<u64, Place>,
     /// Punched by this process and not yet synced.
     punched: BTreeSet<u64>,
-    /// Somebody tried to delete them, and nobody knows what came of it.
+    /// Records whose deletion was attempted.
     doomed: BTreeSet<u64>,
     opened: u64,
 }
 
 impl Run {
     fn new(seed: u64) -> Self {
-        // One in four disks cannot punch. (One that cannot be read past the page cache cannot keep these promises: it
-        // serves what a failed sync left in memory, and loses it with the power.)
+        // One disk in four cannot punch. Disks without direct I/O are not tested: they serve data from a failed sync
+        // and lose it in a crash.
         let plan = FaultPlan { punches: !seed.is_multiple_of(4), tears_holes: seed % 2 == 1, ..FaultPlan::default() };
         Self {
             seed,
@@ -110,7 +108,7 @@ impl Run {
         u64::from_be_bytes(name.as_bytes().try_into().unwrap())
     }
 
-    /// Starts until it succeeds, and holds what is found against what was promised.
+    /// Reopens the journal until that succeeds, and checks the result against the model.
     fn start(&mut self) {
         self.journal = None;
         self.punched.clear();
@@ -127,7 +125,7 @@ impl Run {
             let found = witness.found.get(&name(number));
             match promise {
                 Promise::There => assert!(found.is_some(), "record {number} was acknowledged"),
-                Promise::Gone => assert!(found.is_none(), "record {number} was deleted for good"),
+                Promise::Gone => assert!(found.is_none(), "record {number} was durably deleted"),
                 Promise::Maybe => {}
             }
         }
@@ -138,18 +136,18 @@ impl Run {
         }
         self.places = witness.found.iter().map(|(name, info)| (Self::number(name), info.place)).collect();
         for (&number, &place) in &self.places {
-            // Deleted by overwriting, and the write or the sync of that failed: the device has the record still, the kernel shows
-            // zeros, or a part of them. Nobody wants it; it only must not pass for something else.
+            // The record was deleted by overwriting, and the write or sync failed. The device still has it while the
+            // page cache shows some zeros. It only must not be read as different data.
             let read = journal.reader().read_head(place, &name(number));
             if (!self.plan.punches || is_small(place.length))
                 && self.doomed.contains(&number)
                 && matches!(read, Err(JournalError::Gone(_) | JournalError::Damaged { .. }))
             {
                 let held = journal.reader().read_record_device(place, &name(number)).unwrap();
-                assert_eq!(held.body, body(number, self.lengths[&number]), "only the kernel's memory differs");
+                assert_eq!(held.body, body(number, self.lengths[&number]), "only the page cache differs");
                 continue;
             }
-            // Its hole was made in part, behind its head. The body is for its owner to check, who wants it gone anyway.
+            // The hole was torn after the header. The owner's checksums would detect the partly zeroed body.
             if self.plan.tears_holes && self.doomed.contains(&number) {
                 let held = journal.reader().read_record(place, &name(number)).unwrap().body;
                 let written = body(number, self.lengths[&number]);
@@ -160,7 +158,7 @@ impl Run {
                 }
             }
             check_record(&journal, place, number, self.lengths[&number]);
-            // Served from now on: it must stay.
+            // Once served, the record must persist.
             self.promises.insert(number, Promise::There);
             self.doomed.remove(&number);
         }
@@ -206,7 +204,7 @@ impl Run {
                     self.promises.insert(number, outcome);
                     self.places.remove(&number);
                 }
-                // The newest segment is removed as well when it is sealed: the promise is looser for it.
+                // The newest segment is removed only if it is sealed, so its outcome is unknown.
                 let newest: Vec<u64> =
                     self.places.iter().filter(|(_, p)| p.segment < *ordinal).map(|(&n, _)| n).collect();
                 for number in newest {
@@ -243,7 +241,7 @@ impl Run {
         let first = index % self.places.len().max(1);
         let doomed: Vec<(u64, Place)> = self.places.iter().skip(first).take(count).map(|(&n, &p)| (n, p)).collect();
         for (number, place) in doomed {
-            // Whatever it answers, from here on the record may be gone.
+            // Regardless of the result, the record may now be deleted.
             self.promises.insert(number, Promise::Maybe);
             self.doomed.insert(number);
             self.places.remove(&number);
@@ -268,7 +266,7 @@ impl Run {
         }
     }
 
-    /// Whatever comes of such a start, it may cost nothing: the one after it finds everything.
+    /// Whatever the outcome of this start, the next one must find all records.
     fn start_with_a_failing_read(&mut self) {
         let Some(segment) = self.files.list(&dir()).ok().and_then(|names| Some(dir().join(&names.first()?.name)))
         else {
@@ -278,7 +276,7 @@ impl Run {
         self.files.fail_next(Operation::Read, ".segment");
         self.opened += 1;
         drop(try_open(&self.files, options(self.seed.wrapping_mul(1000) + self.opened, 64 * 1024)));
-        // The start may have had nothing to read.
+        // Consume the injected fault if recovery did not.
         if let Ok(file) = self.files.open(&segment) {
             drop(file.read_exact_at(&mut [0], 0));
         }
@@ -286,7 +284,7 @@ impl Run {
         self.start();
     }
 
-    /// Crashes if the power is off; a disk that merely failed goes on, with what the kernel remembers.
+    /// Completes a crash if the power is off. After other failures the page cache survives.
     fn restore_power(&self) -> bool {
         let off = self.files.list(Path::new("/")).is_err();
         if off {
@@ -295,7 +293,7 @@ impl Run {
         off
     }
 
-    /// A process whose disk has failed is started again, after a crash if the power is off.
+    /// Restarts after a power failure or when the journal is poisoned.
     fn recover(&mut self) {
         let failed = self.journal.as_ref().is_none_or(|journal| journal.poisoned().is_some());
         if self.restore_power() || failed {
@@ -322,7 +320,7 @@ fn run(seed: u64, steps: &[Step]) -> Vec<(u64, Place)> {
     run.files.set_plan(run.plan.clone());
     run.files.crash();
     run.start();
-    // And it still works: after the faults stop, it heals.
+    // The journal must work again after the faults stop.
     let mut journal = run.journal.take().unwrap();
     let place = journal.append_group(vec![append(1 << 40, 5000)]).unwrap()[0];
     check_record(&journal, place, 1 << 40, 5000);
@@ -333,28 +331,28 @@ fn run(seed: u64, steps: &[Step]) -> Vec<(u64, Place)> {
 }
 
 proptest! {
-    // `PROPTEST_CASES` asks for more.
+    // `PROPTEST_CASES` can raise the count.
     #![proptest_config(ProptestConfig {
         cases: ProptestConfig::default().cases.max(600),
         max_shrink_iters: 20_000,
         ..ProptestConfig::default()
     })]
 
-    /// Everything acknowledged is there and equal; nothing torn is served; what was deleted for good stays away.
+    /// Acknowledged records survive, torn records are never served, and durable deletes are final.
     #[test]
-    fn whatever_happens_promises_are_kept(seed: u64, steps in proptest::collection::vec(step(), 1..40)) {
+    fn guarantees_hold_under_random_faults(seed: u64, steps in proptest::collection::vec(step(), 1..40)) {
         run(seed, &steps);
     }
 }
 
 #[test]
-fn a_deletion_whose_write_and_sync_fail_leaves_nothing_that_passes_for_something_else() {
+fn delete_with_failed_write_and_sync_yields_no_wrong_data() {
     let steps = [Step::Append(vec![0]), Step::FailSync, Step::FailWrite, Step::Punch(0), Step::FailRead];
     run(12_793_420_372_777_378_060, &steps);
 }
 
 #[test]
-fn one_seed_one_history() {
+fn same_seed_gives_same_history() {
     let steps: Vec<Step> = (0..30)
         .map(|n| match n % 6 {
             0 => Step::PowerOff(n % 7),

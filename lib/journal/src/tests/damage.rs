@@ -1,10 +1,10 @@
-//! Devices that lie, rot and fail.
+//! Tests of recovery from corruption and I/O errors.
 
 use super::*;
 use crate::files::faulty::Operation;
 use crate::{BLOCK_BYTES, DamageKind, Files as _};
 
-/// A journal with three acknowledged records and no close, and the places of these.
+/// Appends three records and drops the journal without closing it.
 fn three(files: &FaultyFiles) -> Vec<Place> {
     let (mut journal, ..) = open(files);
     (0..3).map(|number| journal.append_group(vec![append(number, 6000)]).unwrap()[0]).collect()
@@ -15,7 +15,7 @@ fn names(witness: &Witness) -> Vec<RecordName> {
 }
 
 #[test]
-fn after_a_failed_sync_nothing_is_acknowledged_and_nothing_unsure_is_kept() {
+fn failed_sync_poisons_and_recovery_keeps_only_durable_data() {
     let mut kept = 0;
     for seed in 0..40 {
         let files = disk(seed);
@@ -31,7 +31,7 @@ fn after_a_failed_sync_nothing_is_acknowledged_and_nothing_unsure_is_kept() {
         check_record(&journal, first, 0, 6000);
         assert!(matches!(journal.close(), Err(JournalError::Poisoned(_))));
 
-        // The process starts again and the kernel still shows the record, whatever the device has.
+        // After a process restart, the page cache still has the record, whether or not the device does.
         let (journal, recovery, witness) = open(&files);
         assert!(!recovery.clean && !recovery.device_unread);
         check_record(&journal, first, 0, 6000);
@@ -39,7 +39,7 @@ fn after_a_failed_sync_nothing_is_acknowledged_and_nothing_unsure_is_kept() {
             kept += 1;
             check_record(&journal, info.place, 1, 6000);
         }
-        // Served once, it must survive everything.
+        // Once served, the record must survive a crash.
         drop(journal);
         files.crash();
         let (.., after) = open(&files);
@@ -49,7 +49,7 @@ fn after_a_failed_sync_nothing_is_acknowledged_and_nothing_unsure_is_kept() {
 }
 
 #[test]
-fn where_the_device_cannot_be_asked_the_report_says_so() {
+fn report_notes_missing_direct_io() {
     let plan = FaultPlan { device_reads: false, ..FaultPlan::default() };
     let files = FaultyFiles::new(1, plan);
     three(&files);
@@ -59,7 +59,7 @@ fn where_the_device_cannot_be_asked_the_report_says_so() {
 }
 
 #[test]
-fn one_flipped_bit_costs_one_record_at_most() {
+fn bit_flip_loses_at_most_one_record() {
     let files = disk(7);
     let places = three(&files);
     let snapshot = files.snapshot();
@@ -91,12 +91,12 @@ fn one_flipped_bit_costs_one_record_at_most() {
             let lasting = witness.damage.iter().filter(|d| d.kind == DamageKind::Damaged && d.name.is_some());
             lasting.copied().collect()
         };
-        assert_eq!(told(&second), told(&witness), "damage is told for as long as it is there");
+        assert_eq!(told(&second), told(&witness), "damage is reported at every start");
     }
 }
 
 #[test]
-fn a_lost_group_header_loses_no_record() {
+fn lost_group_header_loses_no_record() {
     let files = disk(1);
     let places = three(&files);
     for place in &places {
@@ -131,7 +131,7 @@ fn lost_segment_header_and_footer_lose_no_record() {
 }
 
 #[test]
-fn what_cannot_be_read_today_is_left_for_tomorrow() {
+fn unreadable_record_is_recovered_at_later_start() {
     let files = disk(1);
     let places = three(&files);
     files.set_unreadable(&segment_path(1), places[2].offset..places[2].end()).unwrap();
@@ -148,9 +148,9 @@ fn what_cannot_be_read_today_is_left_for_tomorrow() {
     check_record(&journal, places[2], 2, 6000);
 }
 
-/// Neither the header nor the only group says whose records these are: that is no reason to say that there are none.
+/// If neither the segment header nor the only group header is usable, the segment must not be treated as empty.
 #[test]
-fn a_segment_that_cannot_be_recognised_today_is_reported_and_left_for_tomorrow() {
+fn unidentifiable_segment_is_reported_and_preserved() {
     let failures: [(&str, &[Operation]); 2] =
         [("the header", &[Operation::Read, Operation::Read]), ("the footer's place", &[Operation::Read])];
     for (what, reads) in failures {
@@ -158,7 +158,7 @@ fn a_segment_that_cannot_be_recognised_today_is_reported_and_left_for_tomorrow()
         let (mut journal, ..) = open(&files);
         let places = journal.append_group((0..3).map(|n| append(n, 6000)).collect()).unwrap();
         drop(journal);
-        // Rot in the group's header, and in the segment's where that one is not what fails to be read.
+        // Corrupt the group header, and also the segment header unless its read fails.
         files.flip_bit(&segment_path(1), BLOCK_BYTES + 100, 3).unwrap();
         if reads.len() == 1 {
             files.flip_bit(&segment_path(1), 20, 3).unwrap();
@@ -180,7 +180,7 @@ fn a_segment_that_cannot_be_recognised_today_is_reported_and_left_for_tomorrow()
 }
 
 #[test]
-fn a_failing_device_does_not_pass_for_an_empty_one() {
+fn failing_device_is_not_treated_as_empty() {
     let files = disk(1);
     three(&files);
     files.set_unreadable(&segment_path(1), 0..1 << 20).unwrap();
@@ -191,7 +191,7 @@ fn a_failing_device_does_not_pass_for_an_empty_one() {
 }
 
 #[test]
-fn a_damaged_record_is_an_error_when_it_is_read() {
+fn reading_damaged_record_fails() {
     let files = disk(1);
     let (mut journal, ..) = open(&files);
     let place = journal.append_group(vec![append(1, 6000)]).unwrap()[0];
@@ -200,7 +200,7 @@ fn a_damaged_record_is_an_error_when_it_is_read() {
     assert!(matches!(error, JournalError::Damaged { .. }), "{error}");
     files.fail_next(Operation::Read, ".segment");
     assert!(matches!(journal.reader().read(place, 0..1), Err(JournalError::Io { .. })));
-    // What is listed under that name can be given back all the same, and nothing else.
+    // The record can still be punched, but only with the name and length in the segment's index.
     assert!(matches!(journal.punch(place, &name(2)), Err(JournalError::Damaged { .. })));
     let shorter = Place { length: place.length - 1, ..place };
     assert!(matches!(journal.punch(shorter, &name(1)), Err(JournalError::Damaged { .. })));
@@ -210,7 +210,7 @@ fn a_damaged_record_is_an_error_when_it_is_read() {
 }
 
 #[test]
-fn a_failed_write_poisons_and_a_segment_that_never_was_is_cleared_away() {
+fn failed_segment_creation_poisons_and_is_cleaned_up() {
     for (operation, path) in [
         (Operation::Write, ".segment"),
         (Operation::Sync, ".segment"),
@@ -232,38 +232,38 @@ fn a_failed_write_poisons_and_a_segment_that_never_was_is_cleared_away() {
 }
 
 #[test]
-fn no_room_for_a_footer_is_no_reason_not_to_start() {
+fn recovery_succeeds_without_space_for_footer() {
     let files = disk(1);
     let places = three(&files);
-    // Cut where the last record ends, as a filesystem without preallocation would leave it, and fill the disk.
+    // Truncate after the last record, as on a filesystem without preallocation, and fill the disk.
     segment_file(&files, 1).truncate(places[2].end()).unwrap();
     let used = segment_file(&files, 1).allocated_bytes().unwrap();
     files.set_plan(FaultPlan { capacity_bytes: used, ..FaultPlan::default() });
     let (mut journal, recovery, witness) = open(&files);
     assert_eq!((recovery.segments_unsealed, witness.found.len()), (1, 3));
     assert!(matches!(journal.append_group(vec![append(5, 1)]), Err(JournalError::Full { .. })));
-    assert!(journal.punch(places[0], &name(0)).unwrap(), "deleting goes on");
+    assert!(journal.punch(places[0], &name(0)).unwrap(), "deletes still work");
 }
 
 #[test]
-fn a_punch_of_what_was_not_believed_costs_no_neighbour() {
+fn punching_torn_record_keeps_its_neighbor() {
     let files = disk(1);
     let (mut journal, ..) = open(&files);
     let places = journal.append_group(vec![append(0, 6000), append(1, 6000)]).unwrap();
     drop(journal);
     files.flip_bit(&segment_path(1), places[0].offset + 5000, 1).unwrap();
     let (mut journal, recovery, _) = open(&files);
-    assert_eq!((recovery.torn, recovery.records), (1, 1), "the body is not what its head says");
+    assert_eq!((recovery.torn, recovery.records), (1, 1), "the body does not match its header");
     assert!(journal.punch(places[0], &name(0)).unwrap());
     check_record(&journal, places[1], 1, 6000);
     assert!(journal.punch(places[1], &name(1)).unwrap());
     assert_eq!(journal.reader().segments(), [0; 0]);
 }
 
-/// A segment cannot be opened for a moment, as when the process has too many files open: what was punched in it and in
-/// those behind it is synced the next time.
+/// If a segment cannot be opened, for example for lack of descriptors, the next sync must cover its punches and those
+/// of later segments.
 #[test]
-fn a_sync_that_was_cut_short_forgets_no_punch() {
+fn interrupted_sync_forgets_no_punch() {
     const PUNCHED: [u64; 6] = [0, 2, 4, 6, 8, 10];
     let files = disk(1);
     let (mut journal, ..) = try_open(&files, options(1, 64 * 1024)).unwrap();
@@ -278,7 +278,7 @@ fn a_sync_that_was_cut_short_forgets_no_punch() {
     assert!(matches!(journal.sync(), Err(JournalError::Io { operation: "open", .. })));
     files.rename(&away, &segment_path(1)).unwrap();
     journal.sync().unwrap();
-    // Nothing that is still pending survives in here.
+    // A snapshot contains no pending changes.
     let survivor = FaultyFiles::from_snapshot(2, FaultPlan::default(), files.snapshot());
     let (.., witness) = try_open(&survivor, options(2, 64 * 1024)).unwrap();
     assert_eq!(witness.found.len(), places.len() - PUNCHED.len());

@@ -1,10 +1,10 @@
-//! A journal that nothing happens to: append, read, punch, roll, close, open.
+//! Tests of normal operation: append, read, punch, rollover, close and reopen.
 
 use super::*;
 use crate::BLOCK_BYTES;
 
 #[test]
-fn what_is_appended_is_read_back() {
+fn appended_records_are_readable() {
     let files = disk(1);
     let (mut journal, recovery, _) = open(&files);
     assert!(recovery.clean);
@@ -23,7 +23,7 @@ fn what_is_appended_is_read_back() {
 }
 
 #[test]
-fn a_small_record_alone_costs_two_blocks_beside_its_own() {
+fn single_record_group_has_two_blocks_of_overhead() {
     let (mut journal, ..) = open(&disk(1));
     let first = journal.append_group(vec![append(1, 4096)]).unwrap()[0];
     let second = journal.append_group(vec![append(2, 4096)]).unwrap()[0];
@@ -31,7 +31,7 @@ fn a_small_record_alone_costs_two_blocks_beside_its_own() {
 }
 
 #[test]
-fn a_closed_journal_goes_on_where_it_was() {
+fn closed_journal_resumes_its_segment() {
     let files = disk(1);
     let mut numbers = 0..;
     let mut places = Vec::new();
@@ -52,7 +52,7 @@ fn a_closed_journal_goes_on_where_it_was() {
 }
 
 #[test]
-fn segments_roll_seal_and_go_when_they_are_empty() {
+fn segments_roll_over_and_are_removed_when_empty() {
     let files = disk(1);
     let options = || options(1, 128 * 1024);
     let (mut journal, ..) = try_open(&files, options()).unwrap();
@@ -64,7 +64,7 @@ fn segments_roll_seal_and_go_when_they_are_empty() {
     assert!(segments.len() > 4, "{segments:?}");
     check_usage(&journal, &files);
     let given: u64 = segments.iter().map(|&ordinal| segment_file(&files, ordinal).allocated_bytes().unwrap()).sum();
-    assert_eq!(journal.usage().allocated_bytes(), given, "the figures are the filesystem's");
+    assert_eq!(journal.usage().allocated_bytes(), given, "usage matches the filesystem");
     // More segments than may be open at once, in both directions.
     for number in (0..40).rev().chain(0..40) {
         check_read(&journal, &places, number);
@@ -73,11 +73,11 @@ fn segments_roll_seal_and_go_when_they_are_empty() {
     // Every second record, then the first segments as a whole.
     for number in (0..40).step_by(2) {
         assert!(journal.punch(places[number], &name(number as u64)).unwrap());
-        assert!(!journal.punch(places[number], &name(number as u64)).unwrap(), "it is gone");
+        assert!(!journal.punch(places[number], &name(number as u64)).unwrap(), "already deleted");
         assert!(matches!(journal.reader().read_head(places[number], &name(0)), Err(JournalError::Gone(_))));
     }
     let error = journal.punch(places[1], &name(3)).unwrap_err();
-    assert!(matches!(error, JournalError::WrongName { .. }), "a punch names what it means");
+    assert!(matches!(error, JournalError::WrongName { .. }), "a punch verifies the name");
     check_usage(&journal, &files);
     let given: u64 = segments.iter().map(|&ordinal| segment_file(&files, ordinal).allocated_bytes().unwrap()).sum();
     assert_eq!(journal.usage().allocated_bytes(), given);
@@ -87,20 +87,20 @@ fn segments_roll_seal_and_go_when_they_are_empty() {
     let (mut journal, recovery, witness) = try_open(&files, options()).unwrap();
     assert!(!recovery.clean);
     assert_eq!((recovery.records, recovery.records_gone), (20, 20));
-    assert_eq!(recovery.segments_scanned, 1, "footers spare the others");
+    assert_eq!(recovery.segments_scanned, 1, "sealed segments are not scanned");
     assert_eq!(journal.usage().live_bytes, before.live_bytes);
     assert_eq!(journal.usage().punched_bytes, before.punched_bytes);
     assert_eq!(witness.damage, []);
     for number in (1..40).step_by(2) {
         assert!(journal.punch(places[number], &name(number as u64)).unwrap());
     }
-    assert_eq!(journal.reader().segments(), [0; 0], "a sealed segment goes with its last record");
+    assert_eq!(journal.reader().segments(), [0; 0], "a sealed segment is removed with its last record");
     assert!(crate::Files::list(&files, &dir()).unwrap().is_empty());
     journal.append_group(vec![append(99, 10)]).unwrap();
 }
 
 #[test]
-fn what_is_set_aside_stays_small_beside_what_lives() {
+fn preallocation_is_proportional_to_live_data() {
     let files = FaultyFiles::new(1, FaultPlan { capacity_bytes: 1 << 30, ..FaultPlan::default() });
     let options = || Options { segment_bytes_first: 1 << 20, ..options(1, 8 << 20) };
     let (mut journal, ..) = try_open(&files, options()).unwrap();
@@ -115,7 +115,7 @@ fn what_is_set_aside_stays_small_beside_what_lives() {
     }
     assert!(lengths.len() > 2, "they grow: {lengths:?}");
     check_usage(&journal, &files);
-    // One that would not fit into the next one gets a longer one.
+    // A large record gets a larger segment.
     journal.append_group(vec![append(1 << 40, 7 << 20)]).unwrap();
     drop(journal);
     let (journal, recovery, _) = try_open(&files, options()).unwrap();
@@ -133,14 +133,14 @@ fn check_read(journal: &Journal, places: &[Place], number: usize) {
 }
 
 #[test]
-fn owners_remove_whole_segments() {
+fn whole_segments_can_be_removed() {
     let files = disk(1);
     let (mut journal, ..) = try_open(&files, options(1, 64 * 1024)).unwrap();
     let places: Vec<Place> =
         (0..12).flat_map(|number| journal.append_group(vec![append(number, 10_000)]).unwrap()).collect();
     let last = places[11].segment;
     assert!(last >= 4);
-    assert!(!journal.remove_segment(last).unwrap(), "the one that is written to stays");
+    assert!(!journal.remove_segment(last).unwrap(), "the active segment is not removed");
     assert!(!journal.remove_segment(99).unwrap());
     assert!(journal.remove_segment(1).unwrap());
     assert!(!journal.remove_segment(1).unwrap());
@@ -154,14 +154,14 @@ fn owners_remove_whole_segments() {
 }
 
 #[test]
-fn one_call_may_bring_more_than_a_segment_holds() {
+fn one_call_can_span_segments() {
     let files = disk(1);
     let (mut journal, ..) = try_open(&files, options(1, 64 * 1024)).unwrap();
     let places = journal.append_group((0..30).map(|number| append(number, 9_000)).collect()).unwrap();
     assert!(places[29].segment > 4);
     assert!(places.is_sorted(), "in the order of the call");
     (0..30).for_each(|number| check_record(&journal, places[number], number as u64, 9_000));
-    // Thousands of tiny ones: as many groups as it takes.
+    // Thousands of tiny records are split into several groups.
     let (mut journal, ..) = open(&disk(2));
     let places = journal.append_group((0..3000).map(|number| append(number, 1)).collect()).unwrap();
     assert_eq!(places.len(), 3000);
@@ -169,7 +169,7 @@ fn one_call_may_bring_more_than_a_segment_holds() {
 }
 
 #[test]
-fn the_longest_record_fits_and_a_longer_one_is_refused() {
+fn record_size_limit_is_exact() {
     let files = disk(1);
     let (mut journal, ..) = try_open(&files, options(1, 64 * 1024)).unwrap();
     let overhead = append(1, 0).length() as usize;
@@ -184,7 +184,7 @@ fn the_longest_record_fits_and_a_longer_one_is_refused() {
 }
 
 #[test]
-fn a_full_drive_says_so_and_goes_on_when_there_is_room() {
+fn full_drive_rejects_appends_until_space_is_freed() {
     let plan = FaultPlan { capacity_bytes: 512 * 1024, ..FaultPlan::default() };
     let files = FaultyFiles::new(1, plan);
     let options = || Options { reserve_bytes: 100 * 1024, ..options(1, 128 * 1024) };
@@ -200,7 +200,7 @@ fn a_full_drive_says_so_and_goes_on_when_there_is_room() {
     let left = crate::Files::space(&files, &dir()).unwrap().available_bytes;
     assert!(left >= 100 * 1024, "{left} bytes are kept back");
     assert!(journal.poisoned().is_none());
-    // What is small still finds room in the segment that is there.
+    // A small record still fits in the active segment.
     journal.append_group(vec![append(1000, 100)]).unwrap();
     let first = places[0].segment;
     for (number, place) in places.iter().enumerate().filter(|(_, place)| place.segment == first) {
@@ -214,7 +214,7 @@ fn a_full_drive_says_so_and_goes_on_when_there_is_room() {
 }
 
 #[test]
-fn a_drive_that_cannot_punch_frees_whole_segments() {
+fn space_is_freed_by_segment_without_hole_punching() {
     let plan = FaultPlan { punches: false, ..FaultPlan::default() };
     let files = FaultyFiles::new(1, plan);
     let (mut journal, ..) = try_open(&files, options(1, 64 * 1024)).unwrap();
@@ -224,12 +224,12 @@ fn a_drive_that_cannot_punch_frees_whole_segments() {
     assert_eq!(journal.usage().punched_bytes, 0);
     check_usage(&journal, &files);
     drop(journal);
-    // Zeros are data to the filesystem; a start is not taken in by that, with the segment sealed or scanned.
+    // Zeroed envelopes are not holes, but recovery recognizes them in both scanned and sealed segments.
     for _ in 0..2 {
         let (journal, recovery, witness) = try_open(&files, options(1, 64 * 1024)).unwrap();
         assert_eq!((recovery.records, recovery.records_gone), (5, 1));
-        assert!(!witness.found.contains_key(&name(0)), "what was deleted stays away");
-        assert_eq!(journal.usage().punched_bytes, 0, "nothing was given back");
+        assert!(!witness.found.contains_key(&name(0)), "the record stays deleted");
+        assert_eq!(journal.usage().punched_bytes, 0, "no space was freed");
     }
     let (mut journal, ..) = try_open(&files, options(1, 64 * 1024)).unwrap();
     for (number, place) in (1..).zip(&places[1..]) {
@@ -239,8 +239,8 @@ fn a_drive_that_cannot_punch_frees_whole_segments() {
 }
 
 #[test]
-fn a_clean_mark_needs_no_room_of_its_own() {
-    // Fill a segment until not one block is left beside the footer, close, open: nothing was in flight.
+fn close_is_clean_when_segment_is_full() {
+    // Fill the segment to various levels, up to the space reserved for the footer.
     for number in 1..12 {
         let files = disk(1);
         let (mut journal, ..) = try_open(&files, options(1, 64 * 1024)).unwrap();
@@ -254,10 +254,9 @@ fn a_clean_mark_needs_no_room_of_its_own() {
     }
 }
 
-/// Zeros go ahead where small groups follow each other, are written over, and are not there for a start; long groups and
-/// what is small among them have none.
+/// Zero-fill follows consecutive small groups, is overwritten by later groups, and is ignored by recovery.
 #[test]
-fn zeros_are_written_ahead_of_small_groups_and_nowhere_else() {
+fn zero_fill_follows_only_consecutive_small_groups() {
     let files = disk(1);
     let options = || options(1, 4 << 20);
     let (mut journal, ..) = try_open(&files, options()).unwrap();
@@ -272,14 +271,14 @@ fn zeros_are_written_ahead_of_small_groups_and_nowhere_else() {
     let long = journal.append_group(vec![append(0, 600_000)]).unwrap()[0];
     assert_eq!(written_to(), long.end(), "a long group is written once");
     let alone = journal.append_group(vec![append(1, 100)]).unwrap()[0];
-    assert_eq!(written_to(), alone.end(), "a long one may follow it, too");
+    assert_eq!(written_to(), alone.end(), "one small group does not trigger zero-fill");
     let small = journal.append_group(vec![append(2, 100)]).unwrap()[0];
     let ahead = written_to();
     assert_eq!(ahead, small.end() + (4 << 20) / 16);
     let mut number = 3;
     while journal.append_group(vec![append(number, 9000)]).unwrap()[0].end() + 20_480 <= ahead {
         number += 1;
-        assert_eq!(written_to(), ahead, "what is there is written over");
+        assert_eq!(written_to(), ahead, "existing zero-fill is overwritten");
     }
     let last = journal.append_group(vec![append(number + 1, 9000)]).unwrap()[0];
     let next = journal.append_group(vec![append(number + 2, 9000)]).unwrap()[0];
@@ -288,9 +287,9 @@ fn zeros_are_written_ahead_of_small_groups_and_nowhere_else() {
     drop(journal);
     files.crash();
     let (mut journal, recovery, witness) = try_open(&files, options()).unwrap();
-    assert_eq!((recovery.damaged, recovery.torn, recovery.cut_bytes), (0, 0, 0), "zeros say nothing");
+    assert_eq!((recovery.damaged, recovery.torn, recovery.cut_bytes), (0, 0, 0), "zeros are not damage");
     assert_eq!(witness.found.len() as u64, number + 3);
-    // At the end of a segment they stop where it does.
+    // Zero-fill stops at the end of the segment.
     let mut segment = 0;
     for number in 1000.. {
         let place = journal.append_group(vec![append(number, 100_000)]).unwrap()[0];

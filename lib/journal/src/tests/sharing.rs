@@ -1,4 +1,4 @@
-//! Small records that share blocks: each is found, read, damaged and deleted as if it were alone.
+//! Tests that small records in shared blocks are recovered, read and deleted independently.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -6,10 +6,10 @@ use super::*;
 use crate::files::faulty::Operation;
 use crate::{BLOCK_BYTES, DamageKind};
 
-/// What a record adds to its body here: envelope, name and head.
+/// The envelope, name and header of a test record.
 const FRONT_BYTES: u64 = 80 + 8 + 32;
 
-/// One acknowledged group of small records of 1,000 bytes and more, three to a block.
+/// Appends a group of 1,000-byte records, three per block.
 fn crowd(journal: &mut Journal, numbers: std::ops::Range<u64>) -> Vec<Place> {
     journal.append_group(numbers.map(|number| append(number, 1000)).collect()).unwrap()
 }
@@ -24,7 +24,7 @@ fn check_crowd(journal: &Journal, places: &[Place], gone: &[u64]) {
     }
 }
 
-/// What the filesystem has given to the first segment.
+/// The space allocated to the first segment.
 fn given(files: &FaultyFiles) -> u64 {
     segment_file(files, 1).allocated_bytes().unwrap()
 }
@@ -49,8 +49,8 @@ fn small_records_share_blocks_within_their_group() {
 }
 
 #[test]
-fn the_last_record_of_a_block_gives_it_back() {
-    // Deleted from the segment that is written to, which is gone on with or sealed by the next start; or from a sealed one.
+fn block_is_freed_with_its_last_record() {
+    // Delete from the active segment, which the next start resumes or seals, or from a sealed one.
     for (sealed, closed) in [(false, true), (false, false), (true, false)] {
         let files = disk(1);
         let (mut journal, ..) = open(&files);
@@ -64,7 +64,7 @@ fn the_last_record_of_a_block_gives_it_back() {
         let before = given(&files);
         for (gone, given_back) in [(4, 0), (3, 0), (5, 1), (0, 1), (8, 1), (7, 1), (2, 1), (1, 2)] {
             assert!(journal.punch(places[gone], &name(gone as u64)).unwrap());
-            assert!(!journal.punch(places[gone], &name(gone as u64)).unwrap(), "it is gone");
+            assert!(!journal.punch(places[gone], &name(gone as u64)).unwrap(), "already deleted");
             assert_eq!(before - given(&files), given_back * BLOCK_BYTES, "after {gone}");
             assert_eq!(journal.usage().punched_bytes, given_back * BLOCK_BYTES);
             check_usage(&journal, &files);
@@ -89,13 +89,13 @@ fn the_last_record_of_a_block_gives_it_back() {
         let (mut journal, ..) = open(&files);
         assert!(journal.punch(behind, &name(9)).unwrap());
         assert!(journal.punch(places[6], &name(6)).unwrap());
-        assert_eq!(journal.reader().segments().is_empty(), !closed, "a sealed segment goes with its last record");
+        assert_eq!(journal.reader().segments().is_empty(), !closed, "a sealed segment is removed with its last record");
     }
 }
 
-/// Whoever stores bytes must not be able to keep deleted ones on the disk.
+/// Client data must not be able to prevent a block from being freed.
 #[test]
-fn bytes_that_look_like_records_keep_no_block() {
+fn forged_envelopes_do_not_pin_blocks() {
     let files = disk(1);
     let (mut journal, ..) = open(&files);
     let body = Bytes::from(b"CAIRNREC".repeat(120));
@@ -108,11 +108,11 @@ fn bytes_that_look_like_records_keep_no_block() {
 }
 
 #[test]
-fn a_lost_group_header_costs_no_small_record() {
+fn lost_group_header_loses_no_small_record() {
     let files = disk(1);
     let (mut journal, ..) = open(&files);
     let places = crowd(&mut journal, 0..9);
-    // The first of a block, one in the midst, and the last.
+    // The first, middle and last record of a block.
     for gone in [0, 4, 8] {
         journal.punch(places[gone], &name(gone as u64)).unwrap();
     }
@@ -127,7 +127,7 @@ fn a_lost_group_header_costs_no_small_record() {
 }
 
 #[test]
-fn one_flipped_bit_costs_one_small_record_at_most() {
+fn bit_flip_loses_at_most_one_small_record() {
     let files = disk(7);
     let (mut journal, ..) = open(&files);
     let mut places = crowd(&mut journal, 0..7);
@@ -146,7 +146,7 @@ fn one_flipped_bit_costs_one_small_record_at_most() {
             assert_eq!(damage.kind, if lost < 7 { DamageKind::Damaged } else { DamageKind::Torn });
         }
         (0..10).filter(|&n| Some(n) != hit).for_each(|n| check_record(&journal, places[n], n as u64, 1000));
-        // Its neighbours can be deleted, and it is still there to be looked at.
+        // Deleting its neighbors must preserve the damaged record.
         for number in (0..10).filter(|&n| hit.is_some_and(|hit| n != hit && places[n].end() == places[hit].end())) {
             assert!(journal.punch(places[number], &name(number as u64)).unwrap());
         }
@@ -159,9 +159,9 @@ fn one_flipped_bit_costs_one_small_record_at_most() {
     }
 }
 
-/// Both the header of a group and one of its small records are lost: the others are found, and something is said.
+/// With both the group header and one record corrupt, the other records are found and the damage is reported.
 #[test]
-fn damage_among_neighbours_without_a_header_is_told() {
+fn damaged_record_is_reported_without_group_header() {
     let files = disk(1);
     let (mut journal, ..) = open(&files);
     let places = crowd(&mut journal, 0..3);
@@ -178,10 +178,10 @@ fn damage_among_neighbours_without_a_header_is_told() {
 }
 
 #[test]
-fn a_block_that_cannot_be_read_is_one_failure() {
+fn unreadable_block_counts_as_one_error() {
     let files = disk(1);
     let (mut journal, ..) = open(&files);
-    // So many that each alone would pass for a failing device.
+    // Enough records that one error for each would abort recovery.
     let places = journal.append_group((0..100).map(|number| append(number, 0)).collect()).unwrap();
     journal.append_group(vec![append(100, 0)]).unwrap();
     drop(journal);
@@ -191,13 +191,12 @@ fn a_block_that_cannot_be_read_is_one_failure() {
         assert_eq!((recovery.records, recovery.unreadable), (1, 100));
         drop(journal);
         files.set_unreadable(&segment_path(1), 0..0).unwrap();
-        assert_eq!(open(&files).2.found.len(), 101, "it is read tomorrow");
+        assert_eq!(open(&files).2.found.len(), 101, "the next start recovers them");
     }
 }
 
-/// A segment takes no more small records than its footer may list.
 #[test]
-fn a_segment_holds_a_bounded_number_of_records() {
+fn records_per_segment_are_bounded() {
     let (mut journal, ..) = try_open(&disk(1), options(1, 64 << 20)).unwrap();
     let places = journal.append_group((0..70_000).map(|number| append(number, 0)).collect()).unwrap();
     assert_eq!(places.iter().filter(|place| place.segment == 1).count(), 65_536);
@@ -205,14 +204,14 @@ fn a_segment_holds_a_bounded_number_of_records() {
 }
 
 #[test]
-fn a_start_that_cannot_delete_again_leaves_that_to_the_next() {
+fn failed_delete_redo_leaves_segment_unsealed() {
     let files = disk(1);
     let (mut journal, ..) = open(&files);
     let places = crowd(&mut journal, 0..3);
     crowd(&mut journal, 3..4);
     journal.punch(places[1], &name(1)).unwrap();
     drop(journal);
-    // The first write of a start finds out whether the filesystem punches.
+    // Recovery's first write is the hole punching probe.
     let (failing, writes) = (files.clone(), AtomicUsize::new(0));
     files.before_each(move |operation, _| {
         if operation == Operation::Write && writes.fetch_add(1, Ordering::Relaxed) == 1 {

@@ -1,4 +1,4 @@
-//! Neighbours that go with one hole, and all that must not go with them.
+//! Tests of deleting adjacent records with one hole.
 
 use super::*;
 use crate::files::faulty::Operation;
@@ -30,7 +30,7 @@ fn around(journal: &mut Journal, place: Place, doomed: &Doomed) -> Vec<Place> {
 }
 
 #[test]
-fn neighbours_go_with_one_hole_and_the_figures_are_the_filesystems() {
+fn batch_uses_one_hole_and_usage_matches_filesystem() {
     let files = disk(1);
     let (mut journal, places) = sealed(&files, &[LONG; 8]);
     let mut doomed = all(&places);
@@ -51,7 +51,7 @@ fn neighbours_go_with_one_hole_and_the_figures_are_the_filesystems() {
 }
 
 #[test]
-fn a_stretch_ends_at_whatever_is_not_proven_to_be_doomed() {
+fn batch_includes_only_verified_candidates() {
     // The third takes one block, as a header does; the sixth is small.
     let (mut journal, places) = sealed(&disk(1), &[LONG, LONG, 3000, LONG, LONG, 100, LONG]);
     let mut doomed = all(&places);
@@ -64,11 +64,11 @@ fn a_stretch_ends_at_whatever_is_not_proven_to_be_doomed() {
     doomed.insert(Place { length: places[2].length + 1, ..places[2] }, name(2));
     assert_eq!(around(&mut journal, places[3], &doomed), places[3..5], "another length");
     assert!(journal.punch(places[2], &name(2)).unwrap());
-    assert_eq!(around(&mut journal, places[1], &all(&places)), places[..2], "gone, and counted as gone");
+    assert_eq!(around(&mut journal, places[1], &all(&places)), places[..2], "already deleted");
 }
 
 #[test]
-fn there_is_none_without_a_sound_footer_and_without_holes() {
+fn batch_requires_valid_footer_and_hole_support() {
     let (mut journal, places) = active(&disk(1), &[LONG; 3]);
     assert_eq!(around(&mut journal, places[1], &all(&places)), []);
     let (mut journal, places) =
@@ -81,7 +81,7 @@ fn there_is_none_without_a_sound_footer_and_without_holes() {
 }
 
 #[test]
-fn holes_are_bounded_and_the_last_one_takes_the_segment() {
+fn batch_size_is_bounded_and_last_batch_removes_segment() {
     let (mut journal, places) = sealed(&disk(1), &[1_000_000; 6]);
     for expected in places.chunks(4) {
         let stretch = journal.stretch_around(expected[0], &all(&places)).unwrap();
@@ -92,7 +92,7 @@ fn holes_are_bounded_and_the_last_one_takes_the_segment() {
 }
 
 #[test]
-fn a_footer_is_read_once_whatever_comes_of_it() {
+fn footer_is_read_once_even_on_failure() {
     let files = disk(1);
     let (mut journal, places) = sealed(&files, &[LONG; 3]);
     assert_eq!(around(&mut journal, places[1], &all(&places)), places);
@@ -107,7 +107,7 @@ fn a_footer_is_read_once_whatever_comes_of_it() {
 }
 
 #[test]
-fn a_group_in_which_something_lives_keeps_its_header_for_the_day_when_the_footer_rots() {
+fn group_with_live_record_keeps_its_header() {
     let files = disk(1);
     let (mut journal, mut places) = active(&files, &[LONG; 3]);
     places.extend(journal.append_group((3..6).map(|n| append(n, LONG)).collect()).unwrap());

@@ -1,4 +1,4 @@
-//! What other releases, other owners and other programs left in the directory.
+//! Tests with files from newer releases, other owners and other programs.
 
 use super::*;
 use crate::Files as _;
@@ -9,7 +9,7 @@ fn header() -> SegmentHeader {
     SegmentHeader { key, owner: OWNER, segment_bytes: 1 << 20, created: WallTime(0) }
 }
 
-/// Another release's: another version, its checksum sound.
+/// Changes a structure's version and recomputes its checksum.
 fn set_version(bytes: &mut [u8], start: usize, version: u8, context: &str, parts: impl Fn(&[u8]) -> Vec<u8>) {
     bytes[start + 8] = version;
     let mut hasher = blake3::Hasher::new_derive_key(context);
@@ -33,13 +33,13 @@ fn refused_as_newer(files: &FaultyFiles, newest: u8) {
         matches!(error, JournalError::Newer { found, known, .. } if found == newest + 1 && known == newest),
         "{error}"
     );
-    let said = format!("format version {}, this release knows up to {newest}", newest + 1);
+    let said = format!("format version is {}, but this release supports up to {newest}; run a newer release", newest + 1);
     assert!(error.to_string().ends_with(&said), "{error}");
     assert_eq!(files.changes(), before, "nothing was changed");
 }
 
 #[test]
-fn a_later_releases_segment_is_refused_by_name() {
+fn newer_segment_header_is_rejected() {
     let mut bytes = header().encode();
     set_version(&mut bytes, 0, 2, "cairn 2026 journal segment header v1", |bytes| bytes[..64].to_vec());
     assert_eq!(SegmentHeader::decode(&bytes, 1), Look::Newer(Newer { found: 2, known: 1 }));
@@ -48,7 +48,7 @@ fn a_later_releases_segment_is_refused_by_name() {
 }
 
 #[test]
-fn a_later_releases_footer_is_refused_by_name() {
+fn newer_footer_is_rejected() {
     let mut bytes = header().encode();
     let mut footer = Footer::encode(header().key, OWNER, BLOCK_BYTES, 0, &[]);
     let start = footer.len() - 96;
@@ -58,7 +58,7 @@ fn a_later_releases_footer_is_refused_by_name() {
 }
 
 #[test]
-fn a_later_releases_group_and_record_are_refused_by_name() {
+fn newer_group_and_record_are_rejected() {
     let files = disk(1);
     let (mut journal, ..) = open(&files);
     let place = journal.append_group(vec![append(1, 100)]).unwrap()[0];
@@ -87,7 +87,7 @@ fn a_later_releases_group_and_record_are_refused_by_name() {
 }
 
 #[test]
-fn another_owners_journal_is_refused() {
+fn journal_of_other_owner_is_rejected() {
     let files = disk(1);
     let (mut journal, ..) = open(&files);
     journal.append_group(vec![append(1, 100)]).unwrap();
@@ -137,7 +137,7 @@ fn foreign_files_are_reported_and_left_alone() {
 }
 
 #[test]
-fn a_segment_that_was_never_used_is_cleared_away() {
+fn unused_segment_is_removed() {
     let torn = |keep: usize| {
         let mut bytes = header().encode();
         bytes[keep..].fill(0);

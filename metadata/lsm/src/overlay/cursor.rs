@@ -1,4 +1,4 @@
-//! Walking through an overlay as it was at an index, page by page, and jumping ahead in it.
+//! A paging cursor over a memtable as of an index.
 
 use std::sync::Arc;
 
@@ -8,12 +8,11 @@ use cairn_core::LogIndex;
 use super::{OverlayError, Row};
 use crate::generation::Generation;
 
-/// The first page is short, because many walks end or jump soon; each further one is twice as long.
+/// Pages start small and double, because many scans end or seek early.
 const PAGE_ROWS_MIN: usize = 2;
-/// No page is longer: with rows of the usual size it takes some 50 KiB.
+/// About 50 KiB with typical rows.
 const PAGE_ROWS_MAX: usize = 256;
 
-/// A place in an overlay: at a row, or behind the last one.
 #[derive(Debug)]
 pub struct OverlayCursor {
     generation: Arc<Generation>,
@@ -27,7 +26,7 @@ pub struct OverlayCursor {
 }
 
 impl OverlayCursor {
-    /// At the first row in the range, as of an index.
+    /// Positions a cursor at the first row of the range.
     pub fn seek_in(
         generation: Arc<Generation>,
         at: LogIndex,
@@ -49,22 +48,19 @@ impl OverlayCursor {
         Ok(())
     }
 
-    /// The key of the row that it stands at.
     pub fn key(&self) -> Option<&[u8]> {
         self.page.get(self.row).map(|(key, _)| key.as_ref())
     }
 
-    /// The row that it stands at.
     pub fn row(&self) -> Option<Row> {
         self.page.get(self.row).cloned()
     }
 
-    /// To the next row.
     pub fn advance(&mut self) -> Result<(), OverlayError> {
         self.row += 1;
         if self.row == self.page.len() && self.more {
             let (last, _) = self.page.last().expect("a page that may be followed by rows is full");
-            // Nothing stands between a key and the same with a zero behind it.
+            // The key's immediate successor.
             let next = [last.as_ref(), &[0]].concat();
             self.page_rows = (2 * self.page_rows).min(PAGE_ROWS_MAX);
             self.fill(&next)?;
@@ -72,7 +68,7 @@ impl OverlayCursor {
         Ok(())
     }
 
-    /// Forward to the first row whose key is not less than `key`; never back.
+    /// Advances to the first key that is at least `key`. Never moves backward.
     pub fn seek(&mut self, key: &[u8]) -> Result<(), OverlayError> {
         let ahead = self.page[self.row.min(self.page.len())..].partition_point(|(there, _)| there < key);
         self.row += ahead;

@@ -1,8 +1,7 @@
-//! The overlay in memory: what a node uses unless it was told to keep the order of rows in sled.
+//! The default memtable, a B-tree in memory.
 //!
-//! Most rows are written once between two cuts, so a row's first version stands in the map itself; a counter that every
-//! operation changes gets a list. Values are copied in: one may be a slice of a whole log entry, which must not stay in
-//! memory with it.
+//! Most rows are written once between flushes, so a single version is stored inline and only hot rows such as counters
+//! get a list. Values are copied, because a slice would keep its whole log entry in memory.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -13,10 +12,9 @@ use cairn_core::LogIndex;
 use super::near_key::NearKey;
 use super::{Overlay, OverlayError, Overlays, Row, Version};
 
-/// A version of a row whose key is known.
 type Written = (LogIndex, Option<Bytes>);
 
-/// The versions of one row, oldest first, as the log writes them.
+/// The versions of one row, oldest first.
 #[derive(Debug)]
 enum Versions {
     One(Written),
@@ -31,10 +29,10 @@ impl Versions {
         }
     }
 
-    /// The newest one at an index.
+    /// The newest version at or before an index.
     fn at(&self, at: LogIndex) -> Option<&Option<Bytes>> {
         let versions = self.all();
-        // Nearly every reader is at the end of the log.
+        // Most readers are at the latest index.
         match versions.last() {
             Some((newest, value)) if *newest <= at => Some(value),
             _ => versions[..versions.partition_point(|(index, _)| *index <= at)].last().map(|(_, value)| value),
@@ -51,7 +49,7 @@ impl Versions {
     }
 }
 
-/// An overlay in memory. Its order, and so everything that is read from it, is the same on every run.
+/// Iteration order is deterministic, as simulations require.
 #[derive(Debug, Default)]
 pub struct MemoryOverlay {
     rows: RwLock<BTreeMap<NearKey, Versions>>,
@@ -84,7 +82,7 @@ impl Overlay for MemoryOverlay {
         out: &mut Vec<Row>,
     ) -> Result<(), OverlayError> {
         let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
-        // Most pages are of a few rows: to look for the end of the range would cost as much as all of them.
+        // Most pages are short, and searching for the end of the range would cost as much as reading them.
         let (onward, to) = (rows.range(NearKey::of(from)..), to.map(NearKey::of));
         let range = onward.take_while(|(key, _)| to.as_ref().is_none_or(|to| *key < to));
         let newest = range.filter_map(|(key, versions)| Some((key.to_bytes(), versions.at(at)?.clone())));
@@ -114,7 +112,6 @@ impl Overlay for MemoryOverlay {
     }
 }
 
-/// Makes overlays in memory.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct MemoryOverlays;
 

@@ -1,20 +1,20 @@
-//! A key that is compared where it stands.
+//! A key with an inline prefix, for fast comparisons.
 //!
-//! On its way through a tree a key meets some thirty others. Behind a pointer each of them is a call and a trip to memory; as
-//! numbers in the tree's own nodes it is a few instructions. The keys of extents and stripes fit there whole.
+//! A B-tree lookup makes about thirty comparisons. With heap-allocated keys each needs a call and a memory access; with
+//! integers stored in the node it takes a few instructions. Extent and stripe keys fit in the prefix entirely.
 
 use bytes::Bytes;
 
 const WORDS: usize = 4;
 
-/// So many bytes stand in the words. The last one says how many of them count, so that a key goes before itself with zeros behind.
+/// The last inline byte holds the prefix length, so that a key sorts before itself followed by zeros.
 const HEAD_BYTES: usize = 8 * WORDS - 1;
 
-/// Sorts as its bytes do.
+/// Sorts like the byte string.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NearKey {
     head: [u64; WORDS],
-    /// None where the head is all of it.
+    /// `None` if the key fits in the prefix.
     tail: Option<Box<[u8]>>,
 }
 
@@ -49,7 +49,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn wherever_two_keys_part_they_sort_as_their_bytes_do(common in bytes(40), one in bytes(3), other in bytes(3)) {
+        fn order_matches_byte_order(common in bytes(40), one in bytes(3), other in bytes(3)) {
             for length in 0..=common.len() {
                 let [one, other] = [&one, &other].map(|end| [&common[..length], end].concat());
                 prop_assert_eq!(NearKey::of(&one).cmp(&NearKey::of(&other)), one.cmp(&other));

@@ -1,9 +1,8 @@
-//! The overlay in sled: one tree in a directory of its own, which the last of sled's threads removes when the overlay is
-//! dropped; what a kill leaves behind, the next start removes.
+//! A memtable stored in sled, in a temporary directory that is removed on drop or, after a crash, at the next start.
 //!
-//! sled rewrites whole pages, with every value in them, and a page that does not fit its cache is read again for the next
-//! row. So the tree keeps the order only: values of more than [`INLINE_BYTES_MAX`] bytes stand beside it, in memory. How
-//! much of that there is at all is bounded by when the overlay's owner cuts a run. ADR 0004 has what each way costs.
+//! sled rewrites whole pages, including their values, and rereads pages that do not fit its cache. Values larger than
+//! [`INLINE_BYTES_MAX`] are therefore kept in memory outside the tree; the flush threshold bounds their total. ADR 0004
+//! has the measurements.
 
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,28 +16,25 @@ use sled::IVec;
 
 use super::{Overlay, OverlayError, Overlays, Row, Version, versioned_key};
 
-/// How much memory one overlay's page cache may take. sled's own default is 1 GiB for each database.
+/// The page cache limit per memtable. sled's default is 1 GiB.
 pub const CACHE_BYTES: u64 = 32 * 1024 * 1024;
 
-/// The longest value that stands in the tree itself: with its tag, what sled keeps in place without an allocation.
+/// With its tag, the largest value that sled stores without an allocation.
 pub const INLINE_BYTES_MAX: usize = 21;
 
-/// After so many versions of one row in a row, a page jumps to the next row instead of walking on. A counter that every
-/// operation changes has thousands.
+/// After this many versions of one row, a scan seeks instead of iterating. A hot counter has thousands.
 const VERSIONS_WALKED_MAX: usize = 8;
 
 const REMOVED: u8 = 0;
 const INLINE: u8 = 1;
 const BESIDE: u8 = 2;
 
-/// How the directories of overlays are named.
 const DIRECTORY_PREFIX: &str = "overlay-";
 
-/// An overlay in sled.
 pub struct SledOverlay {
     tree: sled::Tree,
     beside: RwLock<Vec<Bytes>>,
-    /// Last, so that its directory goes away after everything else has let go of it.
+    /// Declared last, so that the directory is removed after the other fields are dropped.
     db: sled::Db,
 }
 
@@ -49,7 +45,7 @@ impl core::fmt::Debug for SledOverlay {
 }
 
 impl SledOverlay {
-    /// Opens an empty overlay in a directory that does not exist yet and will go away with it.
+    /// The directory must not exist yet.
     fn open(path: &Path) -> Result<Self, OverlayError> {
         let config = sled::Config::new()
             .path(path)
@@ -57,7 +53,7 @@ impl SledOverlay {
             .flush_every_ms(None)
             .create_new(true)
             .temporary(true);
-        // sled panics on what it does not expect in its files, and a panic here must not take the node with it.
+        // sled can panic on unexpected file contents, which must not stop the node.
         let opened = catch_unwind(AssertUnwindSafe(|| config.open()));
         let db = match opened {
             Ok(db) => db.map_err(OverlayError::Store)?,
@@ -71,7 +67,6 @@ impl SledOverlay {
         Ok(Self { tree, beside: RwLock::default(), db })
     }
 
-    /// How many bytes its files have.
     pub fn disk_bytes(&self) -> Result<u64, OverlayError> {
         self.db.size_on_disk().map_err(OverlayError::Store)
     }
@@ -86,7 +81,7 @@ impl SledOverlay {
         }
         let mut beside = self.beside.write().unwrap_or_else(PoisonError::into_inner);
         let place = beside.len() as u64;
-        // A copy of its own: the value may be a slice of a whole log entry, which must not stay in memory with it.
+        // Copy the value, because a slice would keep its whole log entry in memory.
         beside.push(Bytes::copy_from_slice(value));
         let mut wrapped = Vec::with_capacity(9);
         wrapped.push(BESIDE);
@@ -99,18 +94,18 @@ impl SledOverlay {
             Some((&REMOVED, [])) => Ok(None),
             Some((&INLINE, value)) => Ok(Some(Bytes::copy_from_slice(value))),
             Some((&BESIDE, place)) => {
-                let place = place.try_into().map_err(|_| OverlayError::Foreign("no place of a value"))?;
+                let place = place.try_into().map_err(|_| OverlayError::Foreign("invalid value reference"))?;
                 let place = u64::from_be_bytes(place) as usize;
                 let beside = self.beside.read().unwrap_or_else(PoisonError::into_inner);
-                beside.get(place).cloned().map(Some).ok_or(OverlayError::Foreign("the place of no value"))
+                beside.get(place).cloned().map(Some).ok_or(OverlayError::Foreign("value reference out of range"))
             }
-            _ => Err(OverlayError::Foreign("no value")),
+            _ => Err(OverlayError::Foreign("invalid value tag")),
         }
     }
 }
 
 fn foreign_key<T>(part: Option<T>) -> Result<T, OverlayError> {
-    part.ok_or(OverlayError::Foreign("no key"))
+    part.ok_or(OverlayError::Foreign("invalid key"))
 }
 
 impl Overlay for SledOverlay {
@@ -167,7 +162,7 @@ impl Overlay for SledOverlay {
                 }
                 walked += 1;
                 if walked == VERSIONS_WALKED_MAX {
-                    // Either the rest of a row that is in the page, or versions that are newer than the page.
+                    // Skip the older versions of a returned row, or the versions newer than `at`.
                     start.clear();
                     start.extend_from_slice(row);
                     start.extend_from_slice(&(if done { [0xFF; 8] } else { (!at.0).to_be_bytes() }));
@@ -187,7 +182,7 @@ impl Overlay for SledOverlay {
         let mut start = Vec::new();
         if let Some((key, index)) = after {
             versioned_key::encode(key, index, &mut start);
-            // Nothing stands between a byte string and the same with a zero behind it.
+            // The immediate successor.
             start.push(0);
         }
         for found in self.tree.range(start.as_slice()..).take(limit) {
@@ -203,7 +198,7 @@ impl Overlay for SledOverlay {
     }
 }
 
-/// Makes overlays in sled, each in a directory of its own below one directory.
+/// Creates sled memtables in subdirectories of one directory.
 #[derive(Debug)]
 pub struct SledOverlays {
     directory: PathBuf,
@@ -211,8 +206,7 @@ pub struct SledOverlays {
 }
 
 impl SledOverlays {
-    /// Takes a directory over and removes every overlay that an earlier start left there. It must be this process's alone:
-    /// whoever holds the lock of the drives around it may call this.
+    /// Removes the memtables that an earlier start left in the directory. The caller must hold the drive's lock.
     pub fn discard_and_open(directory: impl Into<PathBuf>) -> Result<Self, OverlayError> {
         let directory = directory.into();
         let failed = |source| OverlayError::Directory { path: directory.clone(), source };
@@ -236,10 +230,9 @@ impl Overlays for SledOverlays {
             let path = self.directory.join(format!("{DIRECTORY_PREFIX}{number:08}"));
             SledOverlay::open(&path).map_err(|error| (path, error))
         };
-        // A directory that failed is left alone until the next start removes it; another one is tried once, and a second
-        // failure is the caller's to see.
+        // Retry once in another directory. The next start removes the failed one.
         let overlay = attempt().or_else(|(path, error)| {
-            tracing::warn!(%error, path = %path.display(), "an overlay could not be opened, its directory is set aside");
+            tracing::warn!(%error, path = %path.display(), "failed to open a memtable; retrying in another directory");
             attempt().map_err(|(_, error)| error)
         })?;
         Ok(Arc::new(overlay))

@@ -1,4 +1,4 @@
-//! One suite that every overlay must pass.
+//! The conformance suite for memtables.
 
 use std::collections::BTreeMap;
 
@@ -60,7 +60,7 @@ fn value() -> impl Strategy<Value = Option<Bytes>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
     #[test]
-    fn overlays_agree_with_a_map(
+    fn memtables_match_model(
         writes in prop::collection::vec((key(), value(), any::<bool>()), 1..200),
         probes in prop::collection::vec((key(), key(), 0u64..220, 1usize..30), 6),
     ) {
@@ -92,7 +92,7 @@ fn row(key: &str, value: Option<&str>) -> Row {
 }
 
 #[test]
-fn a_row_of_many_versions_is_jumped_over() {
+fn page_skips_rows_with_many_versions() {
     let directory = tempfile::tempdir().unwrap();
     let sled = SledOverlays::discard_and_open(directory.path()).unwrap();
     for overlay in [MemoryOverlays.fresh().unwrap(), sled.fresh().unwrap()] {
@@ -110,7 +110,7 @@ fn a_row_of_many_versions_is_jumped_over() {
 }
 
 #[test]
-fn an_overlay_of_an_earlier_start_is_gone_and_a_dropped_one_leaves_nothing() {
+fn stale_and_dropped_directories_are_removed() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(directory.path().join("overlay-00000000/blobs")).unwrap();
     let sled = SledOverlays::discard_and_open(directory.path()).unwrap();
@@ -118,16 +118,16 @@ fn an_overlay_of_an_earlier_start_is_gone_and_a_dropped_one_leaves_nothing() {
     let overlay = sled.fresh().unwrap();
     overlay.write(LogIndex(1), &[row("a", None)]).unwrap();
     drop(overlay);
-    // The last of sled's own threads to let go removes the directory, and that may be a moment later.
+    // sled's background threads may remove the directory a little later.
     let patience = std::time::Instant::now() + std::time::Duration::from_secs(30);
     while std::fs::read_dir(directory.path()).unwrap().count() > 0 {
-        assert!(std::time::Instant::now() < patience, "the directory of a dropped overlay stays");
+        assert!(std::time::Instant::now() < patience, "the directory of a dropped memtable was not removed");
         std::thread::yield_now();
     }
 }
 
 #[test]
-fn a_directory_that_fails_is_passed_over_once() {
+fn failed_directory_is_retried_once() {
     let directory = tempfile::tempdir().unwrap();
     let sled = SledOverlays::discard_and_open(directory.path()).unwrap();
     let in_the_way = |number: u32| std::fs::write(directory.path().join(format!("overlay-{number:08}")), b"x").unwrap();

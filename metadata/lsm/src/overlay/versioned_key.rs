@@ -1,10 +1,10 @@
-//! A row's key and the index that wrote it as one byte string whose order is: by key, then newest first.
+//! Encodes a key and log index as one byte string that sorts by key and then newest first.
 //!
 //! ```text
 //! key, each 0 as 0 255 | 0 1 | the index's complement, 8 bytes big-endian
 //! ```
 //!
-//! Without the escape a key that is the beginning of another would stand among the other's versions.
+//! The escaping and terminator keep a key's versions from interleaving with those of keys that it prefixes.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cairn_core::LogIndex;
@@ -12,14 +12,14 @@ use cairn_core::LogIndex;
 const END: [u8; 2] = [0, 1];
 const INDEX_BYTES: usize = 8;
 
-/// The versions of `key` from the newest one at `at` on.
+/// Replaces `out` with the encoding of `key` at index `at`.
 pub(super) fn encode(key: &[u8], at: LogIndex, out: &mut Vec<u8>) {
     out.clear();
     encode_row(key, out);
     out.extend_from_slice(&(!at.0).to_be_bytes());
 }
 
-/// Where the versions of `key` begin.
+/// Appends the common prefix of all versions of `key`.
 pub(super) fn encode_row(key: &[u8], out: &mut Vec<u8>) {
     let mut rest = key;
     while let Some(zero) = rest.iter().position(|&byte| byte == 0) {
@@ -31,19 +31,19 @@ pub(super) fn encode_row(key: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&END);
 }
 
-/// The encoded row, without the index. `None` for bytes that [`encode`] never made.
+/// Strips the index. Returns `None` for invalid input.
 pub(super) fn row_of(encoded: &[u8]) -> Option<&[u8]> {
     let row = encoded.len().checked_sub(INDEX_BYTES)?;
     encoded[..row].ends_with(&END).then_some(&encoded[..row])
 }
 
-/// The index. `None` for bytes that [`encode`] never made.
+/// Returns `None` for invalid input.
 pub(super) fn index_of(encoded: &[u8]) -> Option<LogIndex> {
     let (_, complement) = encoded.split_last_chunk::<INDEX_BYTES>()?;
     Some(LogIndex(!u64::from_be_bytes(*complement)))
 }
 
-/// The key that an encoded row stands for.
+/// Decodes the key from the result of [`row_of`].
 pub(super) fn key_of(row: &[u8]) -> Option<Bytes> {
     let mut rest = row.strip_suffix(&END)?;
     if !rest.contains(&0) {
@@ -84,7 +84,7 @@ mod tests {
         }
 
         #[test]
-        fn what_goes_in_comes_out(key in prop::collection::vec(any::<u8>(), 0..40), at: u64) {
+        fn encoding_round_trips(key in prop::collection::vec(any::<u8>(), 0..40), at: u64) {
             let bytes = encoded(&key, at);
             prop_assert_eq!(index_of(&bytes), Some(LogIndex(at)));
             prop_assert_eq!(key_of(row_of(&bytes).unwrap()).unwrap(), key);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_bytes_are_refused() {
+    fn invalid_bytes_are_rejected() {
         assert_eq!(row_of(b"short"), None);
         assert_eq!(index_of(b"short"), None);
         assert_eq!(row_of(b"no end of a row........"), None);

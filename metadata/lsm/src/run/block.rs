@@ -1,8 +1,8 @@
-//! A block: the unit of reading, of checksum and of cache in a run. Rows in the order of their keys, with a table of
-//! where each begins, so that a row is found by halving and handed out without a copy.
+//! Blocks: the unit of reading, checksumming and caching in a run. A block holds sorted rows and an offset table, for
+//! binary search and zero-copy access.
 //!
 //! ```text
-//! count u32 | where each row begins, u32 each | rows: key length u16, value length u32, key, value
+//! count u32 | row offsets, u32 each | rows: key length u16, value length u32, key, value
 //! ```
 
 use bytes::{BufMut, Bytes};
@@ -10,20 +10,18 @@ use bytes::{BufMut, Bytes};
 use crate::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::overlay::Row;
 
-/// A block is closed once it has so many bytes. A lookup in the kernel's cache pays for reading and hashing one block,
-/// a run's footer for each block's name: see ADR 0004 for what was measured.
+/// A block is closed at this size. Larger blocks slow down lookups, and smaller ones enlarge the footer; see ADR 0004.
 pub const BLOCK_BYTES_TARGET: usize = 4 * 1024;
 
-/// The longest block: a row of the greatest size behind rows that did not quite fill it.
+/// A nearly full block followed by a row of the maximum size.
 pub const BLOCK_BYTES_MAX: usize = BLOCK_BYTES_TARGET + KEY_BYTES_MAX + VALUE_BYTES_MAX + 2 * ROW_OVERHEAD_BYTES;
 
 const ROW_HEAD_BYTES: usize = 6;
-/// What a row takes beside key and value: its head and its place in the table.
+/// A row's header and its entry in the offset table.
 const ROW_OVERHEAD_BYTES: usize = ROW_HEAD_BYTES + 4;
-/// The value length of a row that says that there is no such row.
+/// The value length that marks a tombstone.
 const REMOVED: u32 = u32::MAX;
 
-/// Gathers rows until they are a block.
 #[derive(Debug, Default)]
 pub struct BlockBuilder {
     places: Vec<u32>,
@@ -31,9 +29,9 @@ pub struct BlockBuilder {
 }
 
 impl BlockBuilder {
-    /// Appends a row. Its key is greater than the last one's; the run's writer asserts it.
+    /// Appends a row. The caller ensures that keys are increasing.
     pub fn add(&mut self, key: &[u8], value: Option<&[u8]>) {
-        self.places.push(u32::try_from(self.rows.len()).expect("a block is closed long before that"));
+        self.places.push(u32::try_from(self.rows.len()).expect("block offsets fit in u32"));
         self.rows.put_u16(u16::try_from(key.len()).expect("the writer checked the key's length"));
         let value_bytes = value.map_or(REMOVED, |value| u32::try_from(value.len()).expect("the writer checked it"));
         self.rows.put_u32(value_bytes);
@@ -41,17 +39,16 @@ impl BlockBuilder {
         self.rows.put_slice(value.unwrap_or_default());
     }
 
-    /// Whether nothing was added.
     pub fn is_empty(&self) -> bool {
         self.places.is_empty()
     }
 
-    /// How many bytes the block would have.
+    /// The encoded size so far.
     pub fn block_bytes(&self) -> usize {
         4 + 4 * self.places.len() + self.rows.len()
     }
 
-    /// The block, and an empty builder again.
+    /// Returns the block and resets the builder.
     pub fn finish(&mut self) -> Bytes {
         assert!(!self.is_empty(), "a block has at least one row");
         let mut block = Vec::with_capacity(self.block_bytes());
@@ -66,82 +63,77 @@ impl BlockBuilder {
     }
 }
 
-/// A block whose structure was checked once, so that reading rows from it cannot fail. Cheap to clone.
+/// A validated block, from which reading rows cannot fail. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Block {
     bytes: Bytes,
     rows: usize,
 }
 
-/// Where a row lies in its block.
 struct RowPlace {
     key: core::ops::Range<usize>,
     value: Option<core::ops::Range<usize>>,
 }
 
 impl Block {
-    /// Checks the structure: rows one behind the other without gaps, keys that grow. What is wrong, otherwise.
+    /// Validates that the rows are contiguous and their keys increasing.
     pub fn parse(bytes: Bytes) -> Result<Self, &'static str> {
-        let count = bytes.first_chunk::<4>().ok_or("a block without a head")?;
+        let count = bytes.first_chunk::<4>().ok_or("truncated block header")?;
         let rows = u32::from_be_bytes(*count) as usize;
         if rows == 0 || rows > bytes.len() / ROW_OVERHEAD_BYTES {
-            return Err("a block with an impossible number of rows");
+            return Err("invalid row count in block");
         }
         let block = Self { bytes, rows };
         let mut expected = 4 + 4 * rows;
         let mut last_key: &[u8] = &[];
         for number in 0..rows {
             if block.u32_at(4 + 4 * number) as usize != expected || expected + ROW_HEAD_BYTES > block.bytes.len() {
-                return Err("a row that is not where it should be");
+                return Err("invalid row offset");
             }
             let place = block.place(number);
             let end = place.value.as_ref().map_or(place.key.end, |value| value.end);
             if place.key.is_empty() || place.key.len() > KEY_BYTES_MAX {
-                return Err("a key of impossible length");
+                return Err("invalid key length");
             }
             if place.value.is_some_and(|value| value.len() > VALUE_BYTES_MAX) || end > block.bytes.len() {
-                return Err("a value of impossible length");
+                return Err("invalid value length");
             }
             let key = &block.bytes[place.key];
             if key <= last_key {
-                return Err("keys that do not grow");
+                return Err("keys are out of order");
             }
             last_key = key;
             expected = end;
         }
         if expected != block.bytes.len() {
-            return Err("bytes behind the last row");
+            return Err("trailing bytes after the last row");
         }
         Ok(block)
     }
 
-    /// How many rows.
     pub fn rows(&self) -> usize {
         self.rows
     }
 
-    /// How many bytes.
     pub fn block_bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// The bytes that it was parsed from.
     pub fn into_bytes(self) -> Bytes {
         self.bytes
     }
 
-    /// A row's key.
     pub fn key(&self, number: usize) -> &[u8] {
         &self.bytes[self.place(number).key]
     }
 
-    /// A row, sharing the block's memory.
+    /// Returns a row without copying it.
     pub fn row(&self, number: usize) -> Row {
         let place = self.place(number);
         (self.bytes.slice(place.key), place.value.map(|value| self.bytes.slice(value)))
     }
 
-    /// The number of the first row whose key is not less than `key`; the number of rows where there is none.
+    /// The index of the first row whose key is at least `key`, or the number of rows.
     pub fn lower_bound(&self, key: &[u8]) -> usize {
         let (mut low, mut high) = (0, self.rows);
         while low < high {
@@ -151,7 +143,7 @@ impl Block {
         low
     }
 
-    /// A row's value: `None` where the block has no such row, `Some(None)` where it says that the row was removed.
+    /// Returns `None` if the key is absent, and `Some(None)` for a tombstone.
     pub fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         let number = self.lower_bound(key);
         (number < self.rows && self.key(number) == key).then(|| self.row(number).1)
@@ -201,7 +193,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn rows_come_out_as_they_went_in(rows in some_rows(), probe in prop::collection::vec(any::<u8>(), 1..12)) {
+        fn block_round_trips(rows in some_rows(), probe in prop::collection::vec(any::<u8>(), 1..12)) {
             let block = Block::parse(build(&rows)).unwrap();
             let found: Vec<_> = (0..block.rows()).map(|number| block.row(number)).collect();
             let expected: Vec<_> =

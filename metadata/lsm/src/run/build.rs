@@ -1,14 +1,14 @@
-//! Writing a run, and the order in which its bytes become durable.
+//! Writes and verifies runs.
 //!
 //! ```text
 //! create in r directories -> blocks -> footer, trailer -> sync each file -> sync each directory
-//!    -> read every byte back from each device and check it -> readers use it -> a mark in the log names it
-//!    -> the mark is acknowledged -> what it replaces may be removed
+//!    -> read back and verify every copy -> publish to readers -> write a checkpoint
+//!    -> the checkpoint is durable -> remove the replaced runs
 //! ```
 //!
-//! Each arrow is a must. A run that readers use before it was read back could be one that the device never got; a mark
-//! that is written before that could name it; and whatever a run replaces is needed again if the mark is lost. A run that
-//! is cut short anywhere is a file that no mark names, under a name that is never used again.
+//! This order is required. Before the read-back, the device may not have the run, so neither readers nor a checkpoint
+//! may depend on it. Replaced runs are needed again if the checkpoint is lost. An interrupted run is in no checkpoint,
+//! and its id is never reused.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,14 +28,13 @@ use crate::error::{BadCopy, RowsError};
 use crate::filter::{FilterBuilder, KeyHash};
 use crate::run_set::RunRef;
 
-/// How many bytes of blocks are gathered for one write.
+/// Blocks are buffered up to this size per write.
 const WRITE_BYTES: usize = 1024 * 1024;
 
-/// After so many bytes the files are synced, although nothing needs it yet: a file that is synced only at its end keeps
-/// the device busy for as long as the whole takes, and whoever waits for a small sync meanwhile waits with it.
+/// Sync periodically. A single sync at the end would occupy the device and delay small syncs, such as those of the log.
 const SYNC_BYTES: u64 = 8 * 1024 * 1024;
 
-/// How many bytes are read back at once; at least one block.
+/// The read size for verification. At least one block is always read.
 const READ_BACK_BYTES: u64 = 1024 * 1024;
 
 struct Output {
@@ -49,11 +48,11 @@ pub struct RunBuilder {
     header: Header,
     outputs: Vec<Output>,
     block: BlockBuilder,
-    /// Of the block that is being filled.
+    /// The separator key of the current block.
     separator: Vec<u8>,
     footer: FooterBuilder,
     filter: FilterBuilder,
-    /// What the reader's limit on the footer leaves for the block index, beside the filter.
+    /// The footer size limit, minus the Bloom filter.
     index_bytes_max: u64,
     pending: Vec<Bytes>,
     pending_bytes: usize,
@@ -81,7 +80,7 @@ impl RunBuilder {
         header: Header,
         keys_max: u64,
     ) -> Result<Self, RowsError> {
-        assert!(!directories.is_empty(), "a run is written somewhere");
+        assert!(!directories.is_empty(), "a run needs at least one directory");
         let mut outputs = Vec::with_capacity(directories.len());
         for directory in directories {
             let path = directory.join(header.id.file_name());
@@ -108,10 +107,10 @@ impl RunBuilder {
         })
     }
 
-    /// Adds a row. Keys grow.
+    /// Adds a row. Keys must be strictly increasing.
     pub fn add(&mut self, key: &[u8], value: Option<&Bytes>) -> Result<(), RowsError> {
         assert_row(key, value.map(AsRef::as_ref));
-        assert!(key > self.last_key.as_slice(), "rows come in the order of their keys, each once");
+        assert!(key > self.last_key.as_slice(), "keys are strictly increasing");
         if self.block.is_empty() && self.entries > 0 {
             self.separator.clear();
             self.separator.extend_from_slice(separator(&self.last_key, key));
@@ -165,7 +164,7 @@ impl RunBuilder {
         Ok(())
     }
 
-    /// Writes what is left and makes it durable. What comes back still has to be read back.
+    /// Writes the footer and syncs all copies. The result must still be read back.
     pub fn finish(mut self) -> Result<ReadBack, RowsError> {
         if !self.block.is_empty() {
             self.close_block()?;
@@ -197,7 +196,7 @@ impl RunBuilder {
     }
 }
 
-/// Reads what the device holds, past what the kernel remembers; where a filesystem cannot do that, what it shows.
+/// Reads with direct I/O if the filesystem supports it.
 fn read_device(file: &dyn File, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
     match file.read_exact_at_device(buffer, offset) {
         Err(error) if error.kind() == std::io::ErrorKind::Unsupported => file.read_exact_at(buffer, offset),
@@ -205,25 +204,24 @@ fn read_device(file: &dyn File, buffer: &mut [u8], offset: u64) -> std::io::Resu
     }
 }
 
-/// A run that was written and synced, on its way through being read back.
+/// Verifies every copy of a run by reading it from the device.
 #[derive(Debug)]
 pub struct ReadBack {
     name: RunRef,
     copies: Vec<Copy>,
-    /// Which copy is being read, its footer once that was read, and the next block.
+    /// The current copy, its footer once read, and the next block.
     copy: usize,
     footer: Option<Footer>,
     block: usize,
 }
 
 impl ReadBack {
-    /// Everything in these copies of a run is to be read.
     pub fn new(name: RunRef, copies: Vec<Copy>) -> Self {
         assert!(!copies.is_empty(), "a run has a copy");
         Self { name, copies, copy: 0, footer: None, block: 0 }
     }
 
-    /// Reads some `budget_bytes` further. The footer, once every byte of every copy was what was written.
+    /// Verifies about `budget_bytes` more. Returns the footer when all copies are verified.
     pub fn step(&mut self, budget_bytes: u64) -> Result<Option<Footer>, RowsError> {
         let failed = |copy: &Copy, why| RowsError::ReadBack(BadCopy { path: copy.path.clone(), why });
         let mut left = budget_bytes;
@@ -251,18 +249,16 @@ impl ReadBack {
         }
     }
 
-    /// Which run, and its copies.
     pub fn into_parts(self) -> (RunRef, Vec<Copy>) {
         (self.name, self.copies)
     }
 
-    /// How many bytes are to be read in all.
     pub fn total_bytes(&self) -> u64 {
         self.name.file_bytes * self.copies.len() as u64
     }
 }
 
-/// Reads and checks blocks from `first` on, as many as fit one read. The block behind them, and how many bytes it were.
+/// Verifies as many blocks from `first` as fit in one read. Returns the next block and the number of bytes read.
 fn read_back_blocks(file: &dyn File, footer: &Footer, first: usize) -> Result<(usize, u64), RunRefusal> {
     let start = footer.place(first).start;
     let mut next = first;
@@ -286,7 +282,7 @@ fn read_back_blocks(file: &dyn File, footer: &Footer, first: usize) -> Result<(u
     Ok((next, end - start))
 }
 
-/// Writes another copy of an open run, byte for byte, makes it durable and reads it back.
+/// Writes, syncs and verifies an identical copy of an open run.
 pub fn copy_run(files: &dyn Files, directory: &Path, path: &Path, run: &Run) -> Result<Copy, RowsError> {
     let failed = |source| RowsError::Write { path: path.to_owned(), source };
     let copy = Copy { path: path.to_owned(), file: files.create(path).map_err(failed)? };
@@ -334,7 +330,7 @@ mod tests {
         let header = Header { id: RunId(1), after: LogIndex(0), index: LogIndex(1) };
         let mut builder = RunBuilder::create(files, &[directory], header, 1000).unwrap();
         assert_eq!(builder.index_bytes_max + FilterBuilder::bytes_for(1000) as u64, FOOTER_BYTES_MAX);
-        // Room for the index entries of two blocks; each row fills one.
+        // Leave space for two index entries. Each row fills one block.
         builder.index_bytes_max = 100;
         let value = Bytes::from(vec![0; BLOCK_BYTES_TARGET]);
         builder.add(b"a", Some(&value)).unwrap();

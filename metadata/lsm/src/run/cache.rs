@@ -1,7 +1,7 @@
-//! A bounded cache of blocks, shared by all runs.
+//! The block cache, shared by all runs.
 //!
-//! It is split into shards, so that readers seldom meet, and each shard turns a clock hand: a block that was used since the
-//! hand last passed stays, another goes. A scan brings its blocks in unused, so it cannot push out what lookups use.
+//! It is sharded to reduce lock contention, and each shard uses CLOCK eviction. Blocks are inserted as unreferenced, so
+//! a scan does not evict the blocks that lookups use.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -10,18 +10,16 @@ use std::sync::{Mutex, PoisonError};
 use super::block::Block;
 use crate::run_set::RunId;
 
-/// Enough that two readers on two cores seldom want the same one.
 const SHARDS: usize = 16;
 
-/// How many bytes of blocks are kept unless the owner says otherwise.
 pub const CACHE_BYTES_DEFAULT: usize = 16 * 1024 * 1024;
 
-/// What a block takes beside its bytes: its slot and its place in the map.
+/// The approximate overhead of a slot and its map entry.
 const SLOT_BYTES: usize = 128;
 
 type Name = (RunId, u32);
 
-/// The names of runs are random and nobody outside chooses them, so mixing them with the block's number is enough.
+/// Run ids are random and not chosen by clients, so a simple hash is safe.
 #[derive(Debug, Default)]
 struct NameHasher(u64);
 
@@ -33,7 +31,7 @@ impl Hasher for NameHasher {
     }
 
     fn write_u64(&mut self, part: u64) {
-        // An odd constant without a pattern, and the high bits brought down, which a map looks at last.
+        // Fibonacci hashing, with the high bits folded into the low ones that the map uses.
         self.0 = (self.0 ^ part).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         self.0 ^= self.0 >> 32;
     }
@@ -82,7 +80,6 @@ impl Shard {
     }
 }
 
-/// Blocks that were read lately.
 #[derive(Debug)]
 pub struct BlockCache {
     shards: Box<[Mutex<Shard>]>,
@@ -90,27 +87,26 @@ pub struct BlockCache {
 }
 
 impl BlockCache {
-    /// A cache of at most so many bytes.
     pub fn new(cache_bytes: usize) -> Self {
         let shards = (0..SHARDS).map(|_| Mutex::default()).collect();
         Self { shards, shard_bytes: cache_bytes / SHARDS }
     }
 
     fn shard(&self, name: Name) -> &Mutex<Shard> {
-        // Neighbouring blocks of one run go to different shards, so that a scan does not meet itself.
+        // Consecutive blocks go to different shards, which spreads a scan's load.
         &self.shards[(name.0.0 as usize).wrapping_add(name.1 as usize) % SHARDS]
     }
 
-    /// A block, if it is here. Counts as a use.
+    /// Looks up a block and marks it as referenced.
     pub fn get(&self, run: RunId, block: u32) -> Option<Block> {
         let mut shard = self.shard((run, block)).lock().unwrap_or_else(PoisonError::into_inner);
         let place = *shard.places.get(&(run, block))?;
-        let slot = shard.slots[place].as_mut().expect("the map names only slots that are taken");
+        let slot = shard.slots[place].as_mut().expect("the map refers only to occupied slots");
         slot.used = true;
         Some(slot.block.clone())
     }
 
-    /// Keeps a block. One that would fill more than a quarter of a shard is not kept: it would push out too many.
+    /// Caches a block, unless it would take more than a quarter of a shard.
     pub fn insert(&self, run: RunId, number: u32, block: &Block) {
         let bytes = block.block_bytes() + SLOT_BYTES;
         if bytes > self.shard_bytes / 4 {
@@ -137,7 +133,6 @@ impl BlockCache {
         assert!(shard.bytes <= self.shard_bytes, "a shard keeps to its bound");
     }
 
-    /// How many bytes are kept.
     pub fn cached_bytes(&self) -> usize {
         let bytes = |shard: &Mutex<Shard>| shard.lock().unwrap_or_else(PoisonError::into_inner).bytes;
         self.shards.iter().map(bytes).sum()
@@ -156,13 +151,13 @@ mod tests {
     }
 
     #[test]
-    fn it_keeps_to_its_bound_and_keeps_what_is_used() {
+    fn cache_is_bounded_and_retains_hot_blocks() {
         const BYTES: usize = 1024 * 1024;
         let cache = BlockCache::new(BYTES);
         cache.insert(RunId(1), 0, &block(4000));
         for number in 1..5000 {
             cache.insert(RunId(1), number, &block(4000));
-            assert!(cache.get(RunId(1), 0).is_some(), "the block in use was pushed out at {number}");
+            assert!(cache.get(RunId(1), 0).is_some(), "the hot block was evicted at {number}");
         }
         assert!(cache.cached_bytes() <= BYTES && cache.cached_bytes() > BYTES / 2);
         assert!(cache.get(RunId(1), 1).is_none());
@@ -170,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_of_great_size_is_not_kept() {
+    fn oversized_block_is_not_cached() {
         let cache = BlockCache::new(1024 * 1024);
         cache.insert(RunId(1), 0, &block(100_000));
         assert_eq!(cache.cached_bytes(), 0);

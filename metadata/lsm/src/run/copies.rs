@@ -1,5 +1,4 @@
-//! The copies of a run: the same bytes in several directories. A read that one copy cannot serve is served by the next,
-//! and what was wrong is remembered for whoever mends it.
+//! The replicas of a run. A failed read falls back to the next copy, and the failure is reported for repair.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -12,37 +11,32 @@ use super::format::RunRefusal;
 use crate::error::BadCopy;
 use crate::run_set::RunId;
 
-/// How many reports are kept until they are taken. A copy that is bad is bad in many places; the first ones tell.
+/// A bad copy usually fails many reads, so a few reports are enough.
 const REPORTS_MAX: usize = 64;
 
-/// One copy of a run.
 #[derive(Debug, Clone)]
 pub struct Copy {
-    /// Its file's name.
     pub path: PathBuf,
-    /// Its file.
     pub file: Arc<dyn File>,
 }
 
-/// Damage that reads went around.
+/// Corruption that a read bypassed by using another copy.
 #[derive(Debug)]
 pub struct Damage {
-    /// Which run.
     pub run: RunId,
-    /// Which block; `None` where the whole copy was refused.
+    /// `None` if the whole copy is unusable.
     pub block: Option<usize>,
-    /// Which copy, and what is wrong with it.
     pub copy: BadCopy,
 }
 
-/// Where damage is gathered until someone takes it.
+/// A bounded queue of damage reports.
 #[derive(Debug, Default)]
 pub struct DamageReports {
     reports: Mutex<VecDeque<Damage>>,
 }
 
 impl DamageReports {
-    /// Notes damage. Beyond the bound the oldest report gives way: it was logged.
+    /// Logs and queues a report, dropping the oldest if the queue is full.
     pub fn report(&self, damage: Damage) {
         tracing::warn!(run = %damage.run, block = ?damage.block, copy = %damage.copy, "a copy of a run is damaged");
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
@@ -52,13 +46,12 @@ impl DamageReports {
         reports.push_back(damage);
     }
 
-    /// Takes what was reported since the last time.
     pub fn take(&self) -> Vec<Damage> {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner).drain(..).collect()
     }
 }
 
-/// All copies of one run, and which of them reads begin with.
+/// The copies of one run, and the one that reads try first.
 #[derive(Debug)]
 pub struct Copies {
     all: RwLock<Arc<[Copy]>>,
@@ -66,26 +59,23 @@ pub struct Copies {
 }
 
 impl Copies {
-    /// At least one copy.
     pub fn new(all: Vec<Copy>) -> Self {
         assert!(!all.is_empty(), "a run that is open has a copy");
         Self { all: RwLock::new(all.into()), preferred: AtomicUsize::new(0) }
     }
 
-    /// As they are now.
     pub fn all(&self) -> Arc<[Copy]> {
         self.all.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Takes over a set of copies that was checked or written anew.
+    /// Replaces the copies after a repair.
     pub fn replace(&self, all: Vec<Copy>) {
         assert!(!all.is_empty(), "a run that is open has a copy");
         *self.all.write().unwrap_or_else(PoisonError::into_inner) = all.into();
         self.preferred.store(0, Ordering::Relaxed);
     }
 
-    /// Reads from the first copy whose bytes pass `read`. The ones that failed come back beside its result: all of them,
-    /// where none passed.
+    /// Tries `read` on each copy until it succeeds. Also returns the copies that failed.
     pub fn read<T>(&self, mut read: impl FnMut(&dyn File) -> Result<T, RunRefusal>) -> (Option<T>, Vec<BadCopy>) {
         let all = self.all();
         let first = self.preferred.load(Ordering::Relaxed);
@@ -96,7 +86,7 @@ impl Copies {
             match read(copy.file.as_ref()) {
                 Ok(value) => {
                     if attempt > 0 {
-                        // A device that fails answers slowly: do not ask it first again.
+                        // Failing devices are slow, so start with this copy next time.
                         self.preferred.store(number, Ordering::Relaxed);
                     }
                     return (Some(value), bad);

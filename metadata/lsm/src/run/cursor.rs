@@ -1,4 +1,4 @@
-//! Walking through a run in the order of its keys, and jumping ahead in it.
+//! A forward cursor over a run.
 
 use std::sync::Arc;
 
@@ -7,27 +7,25 @@ use super::reader::Run;
 use crate::error::RowsError;
 use crate::overlay::Row;
 
-/// Whether blocks that are read stay for others.
+/// Whether a cursor uses the block cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reading {
-    /// Somebody may come back soon.
     Cached,
-    /// The run is read once from end to end.
+    /// For a single pass over the whole run.
     Once,
 }
 
-/// A place in a run: at a row, or behind the last one.
 #[derive(Debug)]
 pub struct RunCursor {
     run: Arc<Run>,
     reading: Reading,
-    /// The block and its number; `None` behind the last row.
+    /// The current block and its number, or `None` at the end.
     at: Option<(Block, usize)>,
     row: usize,
 }
 
 impl RunCursor {
-    /// At the first row whose key is not less than `from`.
+    /// Positions a cursor at the first key that is at least `from`.
     pub fn seek_in(run: Arc<Run>, from: &[u8], reading: Reading) -> Result<Self, RowsError> {
         let mut cursor = Self { run, reading, at: None, row: 0 };
         if let Some(number) = cursor.run.footer().block_for(from) {
@@ -50,7 +48,7 @@ impl RunCursor {
         Ok(())
     }
 
-    /// Finds a key in the block that holds it if any does; it may also be the first of the next block.
+    /// Seeks within the current block, or to the start of the next if the key is past its end.
     fn settle(&mut self, key: &[u8]) -> Result<(), RowsError> {
         let Some((block, number)) = &self.at else { return Ok(()) };
         self.row = block.lower_bound(key);
@@ -61,17 +59,14 @@ impl RunCursor {
         Ok(())
     }
 
-    /// The key of the row that it stands at.
     pub fn key(&self) -> Option<&[u8]> {
         self.at.as_ref().map(|(block, _)| block.key(self.row))
     }
 
-    /// The row that it stands at.
     pub fn row(&self) -> Option<Row> {
         self.at.as_ref().map(|(block, _)| block.row(self.row))
     }
 
-    /// To the next row.
     pub fn advance(&mut self) -> Result<(), RowsError> {
         if let Some((block, number)) = &self.at {
             self.row += 1;
@@ -83,7 +78,7 @@ impl RunCursor {
         Ok(())
     }
 
-    /// Forward to the first row whose key is not less than `key`; never back. Costs one block, however far it is.
+    /// Advances to the first key that is at least `key`, without reading the blocks in between. Never moves backward.
     pub fn seek(&mut self, key: &[u8]) -> Result<(), RowsError> {
         let Some((block, number)) = &self.at else { return Ok(()) };
         if block.key(self.row) >= key {
@@ -93,7 +88,7 @@ impl RunCursor {
             return self.settle(key);
         }
         let target = self.run.footer().block_for(key).expect("a run with a row has a block");
-        assert!(target >= *number, "a greater key stands in the same block or a later one");
+        assert!(target >= *number, "a greater key is in the same or a later block");
         if target > *number {
             self.enter(target)?;
         }

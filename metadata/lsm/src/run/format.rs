@@ -1,5 +1,4 @@
-//! A run's header, footer and trailer as bytes: pure encoding and decoding with every length checked. The offsets are
-//! listed in `docs/formats/runs.md`.
+//! Encoding and validation of a run's header, footer and trailer. The offsets are in `docs/formats/runs.md`.
 
 use core::fmt;
 use core::ops::Range;
@@ -13,15 +12,12 @@ use crate::bounds::KEY_BYTES_MAX;
 use crate::filter::{FILTER_BYTES_MAX, Filter};
 use crate::run_set::RunId;
 
-/// The version of the layout that is written.
 pub const RUN_FORMAT_VERSION: u16 = 1;
-/// How long the header is.
 pub const HEADER_BYTES: usize = 64;
-/// How long the trailer is.
 pub const TRAILER_BYTES: usize = 64;
-/// The longest footer that is read. At some 2.5 % of a run that is a run of 40 GiB.
+/// A footer is about 2.5 % of its run, so this allows runs of 40 GiB.
 pub const FOOTER_BYTES_MAX: u64 = 1024 * 1024 * 1024;
-/// How many bytes of a block's blake3 are kept.
+/// Block hashes are BLAKE3 truncated to this length.
 pub const BLOCK_HASH_BYTES: usize = 16;
 
 const HEADER_MAGIC: [u8; 8] = *b"CAIRNRUN";
@@ -34,7 +30,7 @@ const HASH_AT: usize = CHECKSUM_AT + CHECKSUM_BYTES;
 const SEPARATOR_AT: usize = HASH_AT + BLOCK_HASH_BYTES;
 const BLOCK_FIXED_BYTES: usize = SEPARATOR_AT + 2;
 
-/// The hash of a whole run: blake3 over header and footer, which holds the hash of every block.
+/// BLAKE3 of the header and footer. The footer contains the hash of every block.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct RunHash(pub [u8; 32]);
 
@@ -61,40 +57,33 @@ impl<'b, C> Decode<'b, C> for RunHash {
     }
 }
 
-/// Why a file is not the run that was asked for.
+/// Why a file is not a usable copy of a run.
 #[derive(Debug, thiserror::Error)]
 pub enum RunRefusal {
-    /// No such file. Look elsewhere.
-    #[error("it is not there")]
+    #[error("file not found")]
     Missing,
-    /// The device failed. Look elsewhere; the drive's owner counts it.
-    #[error("it cannot be read: {0}")]
+    /// An I/O error. Use another copy.
+    #[error("read failed: {0}")]
     Io(#[source] std::io::Error),
-    /// Not a run at all.
-    #[error("it is not a run: {0}")]
+    #[error("not a run file: {0}")]
     Foreign(&'static str),
-    /// Written by a later release. Nothing is wrong with it: start that release.
-    #[error("it is a run of format version {found}, this release knows up to {RUN_FORMAT_VERSION}")]
+    /// Written by a newer release. The file is not damaged.
+    #[error("run has format version {found}, but this release supports up to {RUN_FORMAT_VERSION}; run a newer release")]
     Newer {
-        /// The version that stands there.
         found: u16,
     },
-    /// A run whose bytes are not what was written, or not all there. Replace the copy.
-    #[error("it is damaged: {0}")]
+    /// Corrupt or truncated. The copy must be replaced.
+    #[error("run file is damaged: {0}")]
     Damaged(&'static str),
-    /// A sound run, but another one than was asked for.
-    #[error("it is another run than its name says")]
+    #[error("the file contains a different run")]
     Other,
 }
 
-/// Which run a file says it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header {
-    /// Its name.
     pub id: RunId,
-    /// It holds what the log wrote behind this index...
+    /// The run covers the log indexes in `(after, index]`.
     pub after: LogIndex,
-    /// ...up to this one.
     pub index: LogIndex,
 }
 
@@ -103,24 +92,21 @@ fn truncated_hash(bytes: &[u8]) -> [u8; BLOCK_HASH_BYTES] {
     *hash.as_bytes().first_chunk().expect("a blake3 hash has 32 bytes")
 }
 
-/// The hash of a block as the footer keeps it.
 pub fn block_hash(block: &[u8]) -> [u8; BLOCK_HASH_BYTES] {
     truncated_hash(block)
 }
 
-/// The checksum of a block as the footer keeps it: CRC-64/NVME. It finds what devices and wires do, in a tenth of the time
-/// that a hash of so few bytes takes; a lookup that has to read a block would spend most of its time in the hash.
+/// CRC-64/NVME, which detects hardware corruption in a tenth of the time of BLAKE3. Hashing would dominate an uncached
+/// lookup.
 pub fn block_checksum(block: &[u8]) -> u64 {
     crc_fast::checksum(crc_fast::CrcAlgorithm::Crc64Nvme, block)
 }
 
-/// The hash of a run.
 pub fn run_hash(header: &[u8; HEADER_BYTES], footer: &[u8]) -> RunHash {
     RunHash(*blake3::Hasher::new().update(header).update(footer).finalize().as_bytes())
 }
 
 impl Header {
-    /// As bytes.
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[..8].copy_from_slice(&HEADER_MAGIC);
@@ -133,21 +119,20 @@ impl Header {
         bytes
     }
 
-    /// The inverse of [`Self::encode`]. The version is looked at before the checksum, whose place a later version may
-    /// have changed.
+    /// The version is checked before the checksum, whose position may differ in a later version.
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, RunRefusal> {
         if bytes[..8] != HEADER_MAGIC {
-            return Err(RunRefusal::Foreign("it does not begin as one"));
+            return Err(RunRefusal::Foreign("bad magic"));
         }
         check_version(u16::from_be_bytes([bytes[8], bytes[9]]))?;
         if truncated_hash(&bytes[..HEADER_CHECKED_BYTES]) != bytes[HEADER_CHECKED_BYTES..] {
-            return Err(RunRefusal::Damaged("its header"));
+            return Err(RunRefusal::Damaged("header checksum mismatch"));
         }
         let mut fields = &bytes[16..40];
         let header =
             Self { id: RunId(fields.get_u64()), after: LogIndex(fields.get_u64()), index: LogIndex(fields.get_u64()) };
         if header.after >= header.index || bytes[10..16] != [0; 6] || bytes[40..48] != [0; 8] {
-            return Err(RunRefusal::Damaged("its header makes no sense"));
+            return Err(RunRefusal::Damaged("invalid header fields"));
         }
         Ok(header)
     }
@@ -156,24 +141,20 @@ impl Header {
 fn check_version(found: u16) -> Result<(), RunRefusal> {
     match found {
         RUN_FORMAT_VERSION => Ok(()),
-        0 => Err(RunRefusal::Damaged("a format version of zero")),
+        0 => Err(RunRefusal::Damaged("format version is zero")),
         found => Err(RunRefusal::Newer { found }),
     }
 }
 
-/// What stands at the very end of a run: where its footer is, and the run's hash.
+/// The end of a run file: the location of the footer and the run's hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Trailer {
-    /// Where the footer begins.
     pub footer_at: u64,
-    /// How long it is.
     pub footer_bytes: u64,
-    /// The run's hash.
     pub hash: RunHash,
 }
 
 impl Trailer {
-    /// As bytes.
     pub fn encode(&self) -> [u8; TRAILER_BYTES] {
         let mut bytes = [0; TRAILER_BYTES];
         bytes[..8].copy_from_slice(&TRAILER_MAGIC);
@@ -184,10 +165,10 @@ impl Trailer {
         bytes
     }
 
-    /// The inverse of [`Self::encode`], for a file of so many bytes.
+    /// Decodes a trailer and validates it against the file's length.
     pub fn decode(bytes: &[u8; TRAILER_BYTES], file_bytes: u64) -> Result<Self, RunRefusal> {
         if bytes[..8] != TRAILER_MAGIC {
-            return Err(RunRefusal::Damaged("it does not end as a run"));
+            return Err(RunRefusal::Damaged("bad trailer magic"));
         }
         check_version(u16::from_be_bytes([bytes[8], bytes[9]]))?;
         let mut fields = &bytes[16..32];
@@ -195,16 +176,15 @@ impl Trailer {
         let hash = RunHash(*bytes[32..].first_chunk().expect("a trailer's second half has 32 bytes"));
         let end = footer_at.checked_add(footer_bytes).and_then(|end| end.checked_add(TRAILER_BYTES as u64));
         if end != Some(file_bytes) || footer_at < HEADER_BYTES as u64 || bytes[10..16] != [0; 6] {
-            return Err(RunRefusal::Damaged("its trailer does not fit the file"));
+            return Err(RunRefusal::Damaged("trailer does not match the file length"));
         }
         if !(FOOTER_FIXED_BYTES as u64..=FOOTER_BYTES_MAX).contains(&footer_bytes) {
-            return Err(RunRefusal::Damaged("a footer of impossible length"));
+            return Err(RunRefusal::Damaged("invalid footer length"));
         }
         Ok(Self { footer_at, footer_bytes, hash })
     }
 }
 
-/// Gathers what a footer says about each block.
 #[derive(Debug, Default)]
 pub struct FooterBuilder {
     table: Vec<u8>,
@@ -212,7 +192,7 @@ pub struct FooterBuilder {
 }
 
 impl FooterBuilder {
-    /// Adds the next block: `separator` is greater than every key before the block and not greater than its first.
+    /// Adds a block. `separator` must be greater than all earlier keys and at most the block's first key.
     pub fn add_block(&mut self, block: &[u8], separator: &[u8]) {
         self.table.put_u32(u32::try_from(block.len()).expect("a block has a bounded length"));
         self.table.put_u64(block_checksum(block));
@@ -227,7 +207,6 @@ impl FooterBuilder {
         FOOTER_FIXED_BYTES + self.table.len()
     }
 
-    /// The footer's bytes.
     pub fn finish(self, entries: u64, removals: u64, filter: &[u8]) -> Vec<u8> {
         let mut footer = Vec::with_capacity(FOOTER_FIXED_BYTES + self.table.len() + filter.len());
         footer.put_u64(entries);
@@ -241,85 +220,80 @@ impl FooterBuilder {
     }
 }
 
-/// A footer, checked and ready to be searched: what stays in memory of a run.
+/// A validated footer: the block index and Bloom filter, which stay in memory.
 #[derive(Debug)]
 pub struct Footer {
-    /// How many rows, removals among them.
+    /// The number of entries, including tombstones.
     pub entries: u64,
-    /// How many of them say that a row was removed.
     pub removals: u64,
-    /// Answers for most keys that the run does not hold.
     pub filter: Filter,
     bytes: Bytes,
-    /// Where in `bytes` each block's entry stands. Apart from the offsets, so that a search finds more of it in the
-    /// processor's cache.
+    /// The offset in `bytes` of each block's index entry. It is separate from `offsets` for cache locality during
+    /// searches.
     entries_at: Vec<u32>,
-    /// Where in the file each block begins.
+    /// The file offset of each block.
     offsets: Vec<u64>,
 }
 
 impl Footer {
-    /// Takes a footer apart; `blocks_end` is where it begins in the file, and so where the blocks end.
+    /// `blocks_end` is the file offset of the footer.
     pub fn decode(bytes: Bytes, blocks_end: u64) -> Result<Self, RunRefusal> {
         let damaged = RunRefusal::Damaged;
         if bytes.len() < FOOTER_FIXED_BYTES || bytes.len() as u64 > FOOTER_BYTES_MAX {
-            return Err(damaged("a footer of impossible length"));
+            return Err(damaged("invalid footer length"));
         }
         let mut head = &bytes[..FOOTER_FIXED_BYTES];
         let (entries, removals) = (head.get_u64(), head.get_u64());
         let (count, filter_bytes) = (head.get_u32() as usize, head.get_u32() as usize);
         let table_bytes = bytes.len() - FOOTER_FIXED_BYTES;
         if filter_bytes > FILTER_BYTES_MAX || filter_bytes > table_bytes {
-            return Err(damaged("a filter of impossible length"));
+            return Err(damaged("invalid Bloom filter length"));
         }
         let table_end = bytes.len() - filter_bytes;
         if count > table_bytes / BLOCK_FIXED_BYTES || removals > entries || head.get_u64() != 0 {
-            return Err(damaged("its footer makes no sense"));
+            return Err(damaged("invalid footer fields"));
         }
-        let filter = Filter::from_bytes(bytes.slice(table_end..)).ok_or(damaged("a filter of impossible length"))?;
+        let filter = Filter::from_bytes(bytes.slice(table_end..)).ok_or(damaged("invalid Bloom filter length"))?;
         let (mut entries_at, mut offsets) = (Vec::with_capacity(count), Vec::with_capacity(count));
         let (mut at, mut offset) = (FOOTER_FIXED_BYTES, HEADER_BYTES as u64);
         for _ in 0..count {
             if at + BLOCK_FIXED_BYTES > table_end {
-                return Err(damaged("a table of blocks that is cut off"));
+                return Err(damaged("truncated block index"));
             }
             let length = (&bytes[at..]).get_u32();
             let separator = usize::from((&bytes[at + SEPARATOR_AT..]).get_u16());
             if length as usize > BLOCK_BYTES_MAX || separator > KEY_BYTES_MAX {
-                return Err(damaged("a block or a key of impossible length"));
+                return Err(damaged("invalid block or key length"));
             }
-            entries_at.push(u32::try_from(at).map_err(|_| damaged("a footer of impossible length"))?);
+            entries_at.push(u32::try_from(at).map_err(|_| damaged("invalid footer length"))?);
             offsets.push(offset);
             offset += u64::from(length);
             at += BLOCK_FIXED_BYTES + separator;
         }
         if at != table_end || offset != blocks_end {
-            return Err(damaged("a table of blocks that does not fit the file"));
+            return Err(damaged("block index does not match the file"));
         }
         Ok(Self { entries, removals, filter, bytes, entries_at, offsets })
     }
 
-    /// How many blocks.
     pub fn blocks(&self) -> usize {
         self.offsets.len()
     }
 
-    /// The bytes that it was decoded from.
     pub fn bytes(&self) -> Bytes {
         self.bytes.clone()
     }
 
-    /// Its length without the filter.
+    /// The footer's length without the Bloom filter.
     pub fn index_bytes(&self) -> usize {
         self.bytes.len() - self.filter.bytes()
     }
 
-    /// How much memory it takes.
     pub fn memory_bytes(&self) -> usize {
         self.bytes.len() + self.blocks() * (size_of::<u32>() + size_of::<u64>())
     }
 
-    /// Where a block lies in the file.
+    /// A block's byte range in the file.
     pub fn place(&self, number: usize) -> Range<u64> {
         let offset = self.offsets[number];
         offset..offset + u64::from(self.entry(number).get_u32())
@@ -329,12 +303,12 @@ impl Footer {
         &self.bytes[self.entries_at[number] as usize..]
     }
 
-    /// What a block's bytes sum up to: checked whenever it is read.
+    /// Verified on every read of the block.
     pub fn checksum(&self, number: usize) -> u64 {
         (&self.entry(number)[CHECKSUM_AT..]).get_u64()
     }
 
-    /// What a block's bytes hash to: checked when a whole copy is.
+    /// Verified when a whole copy is checked.
     pub fn hash(&self, number: usize) -> &[u8] {
         &self.entry(number)[HASH_AT..SEPARATOR_AT]
     }
@@ -344,8 +318,7 @@ impl Footer {
         &entry[2..2 + usize::from(u16::from_be_bytes([entry[0], entry[1]]))]
     }
 
-    /// The block that holds a key if any does; for a key before the first one, the first. `None` where there are no
-    /// blocks.
+    /// The only block that can contain `key`, or `None` if the run is empty.
     pub fn block_for(&self, key: &[u8]) -> Option<usize> {
         let (mut low, mut high) = (0, self.blocks());
         while low < high {
@@ -358,7 +331,7 @@ impl Footer {
 
 /// The shortest key that is greater than `before` and not greater than `first`.
 pub fn separator<'a>(before: &[u8], first: &'a [u8]) -> &'a [u8] {
-    assert!(before < first, "keys grow");
+    assert!(before < first, "keys are increasing");
     let same = before.iter().zip(first).take_while(|(a, b)| a == b).count();
     &first[..same + 1]
 }

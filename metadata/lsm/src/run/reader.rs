@@ -1,4 +1,4 @@
-//! An open run: its footer in memory, its blocks read and checked as they are asked for.
+//! Reads runs. The footer is kept in memory, and blocks are read and verified on demand.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::error::{BadCopy, RowsError};
 use crate::filter::KeyHash;
 use crate::run_set::RunRef;
 
-/// A run, open for reading. Its files stay readable while anybody holds it, even after they were removed.
+/// An open run. Its files stay readable even after they are unlinked.
 #[derive(Debug)]
 pub struct Run {
     name: RunRef,
@@ -24,7 +24,7 @@ pub struct Run {
     reports: Arc<DamageReports>,
 }
 
-/// Reads and checks what binds a copy to its name: header, trailer and footer. Its blocks are checked when they are read.
+/// Opens a copy and verifies its header, trailer and footer against `name`. Blocks are verified when they are read.
 pub fn open_copy(files: &dyn Files, path: &Path, name: &RunRef) -> Result<(Arc<dyn File>, Footer), RunRefusal> {
     let file = files.open(path).map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => RunRefusal::Missing,
@@ -34,7 +34,7 @@ pub fn open_copy(files: &dyn Files, path: &Path, name: &RunRef) -> Result<(Arc<d
     Ok((file, footer))
 }
 
-/// As [`open_copy`], for a file that is open already, read in the way that the caller wants.
+/// Like [`open_copy`], for an open file and with a custom read function.
 pub fn check_copy(
     file: &dyn File,
     name: &RunRef,
@@ -42,7 +42,7 @@ pub fn check_copy(
 ) -> Result<Footer, RunRefusal> {
     let file_bytes = file.len().map_err(RunRefusal::Io)?;
     if file_bytes < HEADER_BYTES as u64 {
-        return Err(RunRefusal::Damaged("it is shorter than a run's header"));
+        return Err(RunRefusal::Damaged("shorter than a run header"));
     }
     let mut head = [0; HEADER_BYTES];
     read(file, &mut head, 0).map_err(RunRefusal::Io)?;
@@ -51,30 +51,30 @@ pub fn check_copy(
         return Err(RunRefusal::Other);
     }
     if file_bytes != name.file_bytes || file_bytes < (HEADER_BYTES + TRAILER_BYTES) as u64 {
-        return Err(RunRefusal::Damaged("it is not as long as it was"));
+        return Err(RunRefusal::Damaged("length differs from the recorded size"));
     }
     let mut tail = [0; TRAILER_BYTES];
     read(file, &mut tail, file_bytes - TRAILER_BYTES as u64).map_err(RunRefusal::Io)?;
     let trailer = Trailer::decode(&tail, file_bytes)?;
     if trailer.hash != name.hash {
-        return Err(RunRefusal::Damaged("its hash is not the one that was recorded"));
+        return Err(RunRefusal::Damaged("hash differs from the recorded hash"));
     }
-    // The trailer's length was checked against the file's and against its bound.
+    // `Trailer::decode` has bounded this length.
     let mut footer = vec![0; trailer.footer_bytes as usize];
     read(file, &mut footer, trailer.footer_at).map_err(RunRefusal::Io)?;
     if run_hash(&head, &footer) != name.hash {
-        return Err(RunRefusal::Damaged("its footer"));
+        return Err(RunRefusal::Damaged("footer hash mismatch"));
     }
     let footer = Footer::decode(Bytes::from(footer), trailer.footer_at)?;
     if (footer.entries, footer.removals) != (name.entries, name.removals) {
-        return Err(RunRefusal::Damaged("it does not have the rows that were recorded"));
+        return Err(RunRefusal::Damaged("entry counts differ from the recorded ones"));
     }
     Ok(footer)
 }
 
 fn read_block(file: &dyn File, footer: &Footer, number: usize) -> Result<Block, RunRefusal> {
     let place = footer.place(number);
-    // The footer's decoder has bounded the length of every block.
+    // `Footer::decode` has bounded this length.
     let mut bytes = vec![0; (place.end - place.start) as usize];
     file.read_exact_at(&mut bytes, place.start).map_err(RunRefusal::Io)?;
     if block_checksum(&bytes) != footer.checksum(number) {
@@ -84,8 +84,7 @@ fn read_block(file: &dyn File, footer: &Footer, number: usize) -> Result<Block, 
 }
 
 impl Run {
-    /// Opens a run from every directory that has a sound copy of it; one is enough. Copies that are there and are not
-    /// sound are reported.
+    /// Opens all intact copies of a run; one is sufficient. Damaged copies are reported.
     pub fn open(
         files: &dyn Files,
         name: RunRef,
@@ -113,7 +112,6 @@ impl Run {
         Ok(Self::from_parts(name, footer, copies, cache, reports))
     }
 
-    /// A run whose copies were opened and checked.
     pub fn from_parts(
         name: RunRef,
         footer: Footer,
@@ -124,22 +122,19 @@ impl Run {
         Self { name, footer, copies: Copies::new(copies), cache, reports }
     }
 
-    /// Which run.
     pub fn name(&self) -> &RunRef {
         &self.name
     }
 
-    /// What stays in memory of it.
     pub fn footer(&self) -> &Footer {
         &self.footer
     }
 
-    /// Its copies.
     pub fn copies(&self) -> &Copies {
         &self.copies
     }
 
-    /// A row's value: `None` where the run knows nothing of it, `Some(None)` where it was removed.
+    /// Returns `None` if the key is absent, and `Some(None)` for a tombstone.
     pub fn get(&self, key: &[u8], hash: KeyHash) -> Result<Option<Option<Bytes>>, RowsError> {
         if !self.footer.filter.may_contain(hash) {
             return Ok(None);
@@ -148,7 +143,7 @@ impl Run {
         Ok(self.block(number)?.get(key))
     }
 
-    /// A block, from the cache or from the first copy that has it whole.
+    /// Returns a block from the cache or from the first intact copy.
     pub fn block(&self, number: usize) -> Result<Block, RowsError> {
         let name = u32::try_from(number).expect("a footer has fewer than 2^32 blocks");
         if let Some(block) = self.cache.get(self.name.id, name) {
@@ -159,7 +154,7 @@ impl Run {
         Ok(block)
     }
 
-    /// As [`Self::block`], past the cache: for what reads a whole run once.
+    /// Like [`Self::block`], bypassing the cache.
     pub fn block_uncached(&self, number: usize) -> Result<Block, RowsError> {
         let (block, bad) = self.copies.read(|file| read_block(file, &self.footer, number));
         let Some(block) = block else {
@@ -171,13 +166,13 @@ impl Run {
         Ok(block)
     }
 
-    /// The bytes before the first block, as every copy has them.
+    /// The encoded header.
     pub fn header_bytes(&self) -> Bytes {
         let header = Header { id: self.name.id, after: self.name.after, index: self.name.index };
         Bytes::copy_from_slice(&header.encode())
     }
 
-    /// The bytes behind the last block, as every copy has them.
+    /// The encoded footer and trailer.
     pub fn end_bytes(&self) -> [Bytes; 2] {
         let footer = self.footer.bytes();
         let footer_bytes = footer.len() as u64;

@@ -1,4 +1,4 @@
-//! Rows over a simulated disk beside a plain map that says what they should be.
+//! A store on a simulated disk, with a model of its expected contents.
 
 #![allow(dead_code, reason = "each test binary uses a part of it")]
 #![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]
@@ -16,17 +16,17 @@ use cairn_lsm::{RunRef, View};
 
 pub type Map = BTreeMap<Bytes, Bytes>;
 
-/// Three directories, as three drives would have them.
+/// One directory for each of three drives.
 pub fn directories() -> Vec<PathBuf> {
     (0..3).map(|drive| PathBuf::from(format!("/drive{drive}/rows"))).collect()
 }
 
-/// A simulated machine: its disk, its log, and what the log amounts to.
+/// A simulated disk and log.
 pub struct Machine {
     pub files: FaultyFiles,
     pub overlays: Arc<dyn Overlays>,
     pub entropy: Arc<SeededEntropy>,
-    /// What the log says, by index.
+    /// The changes of each log index, starting at 1.
     pub log: Vec<Vec<Row>>,
 }
 
@@ -52,7 +52,7 @@ impl Machine {
         }
     }
 
-    /// Opens a set and applies the log behind it.
+    /// Opens a run set and replays the rest of the log.
     pub fn open(&self, set: &RunSet) -> Result<Rows, RowsError> {
         let rows = Rows::open(self.options(), set, &directories())?;
         for (place, effects) in self.log.iter().enumerate().skip(set.index().0 as usize) {
@@ -66,7 +66,7 @@ impl Machine {
         rows.apply(LogIndex(self.log.len() as u64), self.log.last().unwrap()).unwrap();
     }
 
-    /// What the rows are at an index.
+    /// The expected rows at an index.
     pub fn map(&self, index: LogIndex) -> Map {
         let mut map = Map::new();
         for (key, value) in self.log[..index.0 as usize].iter().flatten() {
@@ -79,7 +79,6 @@ impl Machine {
     }
 }
 
-/// Each key of the rows `from..to` as `key = value`, at every index one row.
 pub fn put(key: &str, value: &str) -> Row {
     (Bytes::copy_from_slice(key.as_bytes()), Some(Bytes::copy_from_slice(value.as_bytes())))
 }
@@ -88,7 +87,7 @@ pub fn removal(key: &str) -> Row {
     (Bytes::copy_from_slice(key.as_bytes()), None)
 }
 
-/// Rows that fill some blocks: `count` of them, written in entries of ten.
+/// Applies `count` rows, ten per log entry.
 pub fn fill(machine: &mut Machine, rows: &Rows, prefix: &str, count: usize) {
     let numbers: Vec<usize> = (0..count).collect();
     for chunk in numbers.chunks(10) {
@@ -102,13 +101,13 @@ pub fn read_all(view: &View) -> Result<Map, RowsError> {
     let mut cursor = view.cursor(&[], None)?;
     let mut found = Map::new();
     while let Some((key, value)) = cursor.next_row()? {
-        assert!(found.last_key_value().is_none_or(|(last, _)| *last < key), "keys grow");
+        assert!(found.last_key_value().is_none_or(|(last, _)| *last < key), "keys are increasing");
         found.insert(key, value);
     }
     Ok(found)
 }
 
-/// That a view is exactly the log at its index, by scan and by lookup.
+/// Checks a view against the model, by scan and by lookup.
 pub fn assert_exact(machine: &Machine, view: &View) {
     let expected = machine.map(view.index());
     assert_eq!(read_all(view).unwrap(), expected, "rows at {}", view.index());
@@ -125,7 +124,7 @@ pub fn merge_all(mut merge: Merge, step_bytes: u64) -> Result<RunRef, RowsError>
     }
 }
 
-/// A merge of these neighbours in the set, whatever a policy would say.
+/// A plan that compacts these adjacent runs, regardless of policy.
 pub fn plan_of(set: &RunSet, start: usize, width: usize) -> MergePlan {
     let runs = &set.runs()[start..start + width];
     MergePlan {
@@ -138,7 +137,7 @@ pub fn plan_of(set: &RunSet, start: usize, width: usize) -> MergePlan {
     }
 }
 
-/// Every run's file that lies in a directory.
+/// The file names in a directory.
 pub fn run_files(machine: &Machine, directory: &Path) -> Vec<String> {
     machine.files.shared().list(directory).unwrap().into_iter().map(|entry| entry.name).collect()
 }

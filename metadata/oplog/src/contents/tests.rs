@@ -1,4 +1,4 @@
-//! What stands in the log after appends, truncations and purges, whatever their order.
+//! Tests of the log's state after appends, truncations and purges.
 
 use std::collections::BTreeMap;
 
@@ -25,15 +25,15 @@ fn after(records: &[RecordHead]) -> Contents {
 }
 
 #[test]
-fn a_hole_between_entries_is_refused() {
+fn non_consecutive_append_is_rejected() {
     let mut contents = after(&[append(5, 3)]);
     assert_eq!(contents.apply(&append(9, 1), GroupNumber(2), 0), Err(NotConsecutive { found: 9, expected: 8 }));
     assert_eq!(contents.last_index(), Some(7));
-    assert!(contents.apply(&append(7, 1), GroupNumber(2), 0).is_err(), "nothing is written over");
+    assert!(contents.apply(&append(7, 1), GroupNumber(2), 0).is_err(), "an append must not overwrite entries");
 }
 
 #[test]
-fn a_purge_beyond_the_end_moves_the_next_index() {
+fn purge_past_end_advances_next_index() {
     let mut contents = after(&[append(0, 3), purge(10)]);
     assert_eq!((contents.first_index(), contents.last_index(), contents.next_index()), (None, None, Some(11)));
     assert!(contents.apply(&append(3, 1), GroupNumber(3), 0).is_err());
@@ -42,7 +42,7 @@ fn a_purge_beyond_the_end_moves_the_next_index() {
 }
 
 #[test]
-fn a_lone_purge_settles_what_comes_next() {
+fn purge_alone_determines_next_index_after_replay() {
     let mut contents = after(&[purge(10)]);
     assert_eq!(contents.next_index(), None, "records of its own group may still follow");
     contents.settle();
@@ -50,7 +50,7 @@ fn a_lone_purge_settles_what_comes_next() {
 }
 
 #[test]
-fn restating_says_it_all() {
+fn control_records_reproduce_state() {
     let vote = RecordHead::Vote { payload: Payload(Bytes::from_static(b"v")) };
     let mark = RecordHead::Mark { payload: Payload(Bytes::from_static(b"m")) };
     let committed = RecordHead::Committed { payload: Payload(Bytes::from_static(b"c")) };
@@ -68,9 +68,9 @@ fn restating_says_it_all() {
 }
 
 proptest! {
-    /// Against a plain map of index to group.
+    /// The model is a map from index to group.
     #[test]
-    fn follows_a_model(steps in proptest::collection::vec((0_u8..4, 0_u64..12), 1..60)) {
+    fn matches_model(steps in proptest::collection::vec((0_u8..4, 0_u64..12), 1..60)) {
         let mut contents = Contents::default();
         let mut model: BTreeMap<u64, u64> = BTreeMap::new();
         let (mut next, mut purged) = (0_u64, None::<u64>);

@@ -1,4 +1,4 @@
-//! An epoch's record survives its encoding, and what does not hold together is refused.
+//! Tests of the encoding and validation of epoch records.
 
 use proptest::prelude::*;
 
@@ -31,11 +31,11 @@ fn full() -> EpochRecord {
 }
 
 #[test]
-fn survives_bytes_and_refuses_cut_or_longer_ones() {
+fn round_trips_and_rejects_wrong_length() {
     let bytes = full().encode();
     assert_eq!(EpochRecord::decode(&bytes).unwrap(), full());
     for length in 0..bytes.len() {
-        assert!(EpochRecord::decode(&bytes[..length]).is_err(), "cut at {length}");
+        assert!(EpochRecord::decode(&bytes[..length]).is_err(), "truncated to {length} bytes");
     }
     let mut longer = bytes.clone();
     longer.push(0);
@@ -44,7 +44,7 @@ fn survives_bytes_and_refuses_cut_or_longer_ones() {
 }
 
 #[test]
-fn a_newer_version_is_named() {
+fn newer_version_is_reported() {
     let mut bytes = full().encode();
     bytes[0] = EPOCH_VERSION + 1;
     let error = EpochRecord::decode(&bytes).unwrap_err();
@@ -55,7 +55,7 @@ fn a_newer_version_is_named() {
 }
 
 #[test]
-fn what_does_not_hold_together_is_refused() {
+fn inconsistent_record_is_rejected() {
     let wrong: [fn(&mut EpochRecord); 7] = [
         |epoch| epoch.quorum.copies = 7,
         |epoch| epoch.quorum.roster.reverse(),
@@ -70,12 +70,12 @@ fn what_does_not_hold_together_is_refused() {
         spoil(&mut epoch);
         let mut bytes = vec![EPOCH_VERSION];
         minicbor::encode(&epoch, &mut bytes).unwrap();
-        assert!(EpochRecord::decode(&bytes).is_err(), "spoiled in way {which}");
+        assert!(EpochRecord::decode(&bytes).is_err(), "case {which}");
     }
 }
 
 #[test]
-fn groups_count_as_far_as_their_epoch_does() {
+fn history_includes_only_valid_group_ranges() {
     let epoch = full();
     let counts = |id, number| epoch.counts(GroupName { epoch: EpochId(id), number: GroupNumber(number) });
     assert!(counts(1, 1) && counts(1, 30) && !counts(1, 31));
@@ -86,12 +86,12 @@ fn groups_count_as_far_as_their_epoch_does() {
 
 proptest! {
     #[test]
-    fn foreign_bytes_never_panic(bytes: Vec<u8>) {
+    fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>) {
         let _ = EpochRecord::decode(&bytes);
     }
 
     #[test]
-    fn flipped_bytes_never_panic(at in 0_usize..150, to: u8) {
+    fn corrupted_record_does_not_panic(at in 0_usize..150, to: u8) {
         let mut bytes = full().encode();
         let at = at % bytes.len();
         bytes[at] = to;

@@ -1,4 +1,4 @@
-//! A group's head and name survive their encoding, and damaged ones are found.
+//! Tests of the encoding and validation of groups.
 
 use proptest::prelude::*;
 
@@ -38,7 +38,7 @@ fn any_record() -> impl Strategy<Value = LogRecord> {
 
 proptest! {
     #[test]
-    fn survives_bytes(records in proptest::collection::vec(any_record(), 0..8)) {
+    fn group_round_trips(records in proptest::collection::vec(any_record(), 0..8)) {
         let (head, body) = group_of(records.clone());
         let encoded = head.encode();
         let bound: usize = 128 + head.records.iter().map(crate::record::RecordHead::head_bytes_max).sum::<usize>();
@@ -58,7 +58,7 @@ proptest! {
     }
 
     #[test]
-    fn a_changed_body_is_found(at: prop::sample::Index, flip in 1_u8..) {
+    fn modified_body_is_detected(at: prop::sample::Index, flip in 1_u8..) {
         let entries = vec![Bytes::from(vec![1; 30]), Bytes::from(vec![2; 30])];
         let (head, body) = group_of(vec![LogRecord::Append { first_index: 3, entries }]);
         let mut changed = body.to_vec();
@@ -69,7 +69,7 @@ proptest! {
     }
 
     #[test]
-    fn foreign_bytes_never_panic(bytes: Vec<u8>) {
+    fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>) {
         let _ = GroupHead::decode(&bytes);
         if let Some(name) = RecordName::from_slice(&bytes) {
             let _ = StoredName::decode(&name);
@@ -78,14 +78,14 @@ proptest! {
 }
 
 #[test]
-fn a_newer_version_is_named() {
+fn newer_version_is_reported() {
     let mut bytes = group_of(Vec::new()).0.encode().to_vec();
     bytes[0] = GROUP_VERSION + 1;
     assert_eq!(GroupHead::decode(&bytes), Err(GroupDecodeError::Newer { found: GROUP_VERSION + 1 }));
 }
 
 #[test]
-fn what_does_not_hold_together_is_refused() {
+fn inconsistent_head_is_rejected() {
     let wrong: [fn(&mut GroupHead); 4] = [
         |head| head.acknowledged = head.number,
         |head| head.floor = GroupNumber(13),
@@ -95,17 +95,17 @@ fn what_does_not_hold_together_is_refused() {
     for (which, spoil) in wrong.iter().enumerate() {
         let (mut head, _) = group_of(Vec::new());
         spoil(&mut head);
-        assert!(GroupHead::decode(&head.encode()).is_err(), "spoiled in way {which}");
+        assert!(GroupHead::decode(&head.encode()).is_err(), "case {which}");
     }
     let (mut head, _) = group_of(Vec::new());
     let lengths = vec![u32::MAX; 2];
     head.records.push(crate::record::RecordHead::Append { first_index: 0, lengths, hash: [0; 16] });
-    assert!(GroupHead::decode(&head.encode()).is_err(), "a body larger than any");
+    assert!(GroupHead::decode(&head.encode()).is_err(), "the body exceeds the limit");
     assert!(GroupHead::decode(&vec![1; GROUP_HEAD_BYTES_MAX + 1]).is_err());
 }
 
 #[test]
-fn names_survive_the_journal() {
+fn record_names_round_trip() {
     let group = StoredName::Group(GroupName { epoch: EpochId(0x1122), number: GroupNumber(0x33) });
     for name in [group, StoredName::Epoch(EpochId(4))] {
         assert_eq!(StoredName::decode(&name.encode()), Some(name));
@@ -116,7 +116,7 @@ fn names_survive_the_journal() {
 }
 
 #[test]
-fn too_large_records_are_refused() {
+fn oversized_records_are_rejected() {
     let entries = vec![Bytes::new(); APPEND_ENTRIES_MAX + 1];
     assert!(LogRecord::Append { first_index: 0, entries }.split().is_err());
     let entries = vec![Bytes::from(vec![0; GROUP_BODY_BYTES_MAX + 1])];

@@ -1,5 +1,5 @@
-//! A new epoch while the log runs: no group is formed while its record is written, and the first group behind it is empty and
-//! proves it. Decisions only; `changing` moves the bytes and says why the order is what it is.
+//! The pipeline's state during an epoch change. No groups are formed while the epoch record is written, and the first
+//! group afterwards is empty and proves the epoch. `reconfigure` performs the I/O and explains the order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -17,10 +17,10 @@ use crate::lineage::{Dropped, Lineage};
 use crate::roster::Quorum;
 use crate::segments::SegmentUse;
 
-/// Epochs that may be given up one after the other without one that began: each is named by all that follow.
+/// The most consecutive abandoned epochs. Each is listed in all later epoch records.
 const GIVEN_UP_MAX: usize = 64;
 
-/// An epoch that is being written.
+/// An epoch whose record is being written.
 #[derive(Debug)]
 pub(super) struct Attempt {
     epoch: Arc<EpochRecord>,
@@ -29,21 +29,21 @@ pub(super) struct Attempt {
     refused: BTreeSet<usize>,
 }
 
-/// How far an epoch is that is being written.
+/// The progress of writing an epoch record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Progress {
-    /// Enough drives have synced its record, and whoever was asked has answered.
+    /// Enough drives have synced it, and no write is outstanding.
     Written,
-    /// Enough drives have synced it, and some have not answered yet.
+    /// Enough drives have synced it, but some writes are outstanding.
     Enough,
-    /// Some have not answered yet whose word is needed.
+    /// The outcome depends on outstanding writes.
     UnderWay,
-    /// Too few can.
+    /// Too few drives can sync it.
     Failed,
 }
 
 impl Pipeline {
-    /// Another drive that can be written to, once it is in a roster. Its position.
+    /// Registers a drive that may join the drive set, and returns its position.
     pub fn admit(&mut self, id: DriveId, dir: PathBuf, segments: SegmentUse) -> usize {
         let known = self.drives.iter().position(|drive| *drive == id);
         if let Some(position) = known {
@@ -56,36 +56,36 @@ impl Pipeline {
         self.drives.len() - 1
     }
 
-    /// The position of a drive.
     pub fn position(&self, id: DriveId) -> Option<usize> {
         self.drives.iter().position(|drive| *drive == id)
     }
 
-    /// The drives of a roster that are well, and those that are about to join it.
+    /// The members of `quorum` that are healthy or joining.
     pub fn members_of(&self, quorum: &Quorum, joining: DriveSet) -> DriveSet {
         let healthy = self.flight.healthy().iter().copied();
         healthy.chain(joining.iter()).filter(|&drive| quorum.contains(self.drives[drive])).collect()
     }
 
-    /// Whether enough of a roster's drives are well, with some that are about to join it.
+    /// Whether `quorum` has enough healthy or joining drives to acknowledge a group.
     pub fn can_hold(&self, quorum: &Quorum, joining: DriveSet) -> bool {
         self.members_of(quorum, joining).len() >= quorum.copies_len()
     }
 
-    /// From now on no group is formed.
+    /// Stops forming groups.
     pub fn pause(&mut self) {
         self.paused = true;
     }
 
-    /// Whether everything formed is acknowledged, or never will be.
+    /// Whether no group is in flight.
     pub fn is_still(&self) -> bool {
         self.under_way.is_empty()
     }
 
-    /// An epoch behind the present one, where nothing is under way. `None` where too many were given up since one began.
+    /// Creates the record of the next epoch. The pipeline must be paused and drained. Returns `None` if too many
+    /// consecutive epochs have been abandoned.
     pub fn attempt(&mut self, quorum: Quorum) -> Option<Arc<EpochRecord>> {
-        assert!(self.paused && self.is_still(), "an epoch ends with its last group");
-        assert!(self.attempt.is_none(), "one epoch at a time is written");
+        assert!(self.paused && self.is_still(), "the pipeline is paused and drained");
+        assert!(self.attempt.is_none(), "only one epoch is written at a time");
         if self.given_up.len() >= GIVEN_UP_MAX {
             return None;
         }
@@ -108,12 +108,12 @@ impl Pipeline {
         Some(epoch)
     }
 
-    /// A drive is about to be asked to sync the epoch's record.
+    /// Records that the epoch record is about to be written to a drive.
     pub fn asks(&mut self, drive: usize) {
         self.attempt.as_mut().expect("an epoch is being written").asked.insert(drive);
     }
 
-    /// What a drive says of an epoch's record. One that comes late is heard, too: its drive can be used from then on.
+    /// Handles the completion of an epoch record write. A drive that completes after the switch becomes usable then.
     pub fn took(
         &mut self,
         drive: usize,
@@ -146,7 +146,7 @@ impl Pipeline {
         }
     }
 
-    /// How far the epoch is. Those that join must all have it; the others, where they are asked, in as many as its quorums say.
+    /// All `joining` drives must have the record. If `quorums` is set, so must each of the epoch's quorums.
     pub fn progress(&self, joining: DriveSet, quorums: bool) -> Progress {
         let attempt = self.attempt.as_ref().expect("an epoch is being written");
         let refused = joining.iter().any(|drive| attempt.refused.contains(&drive));
@@ -166,20 +166,20 @@ impl Pipeline {
         }
     }
 
-    /// The epoch that was written goes on. Its first group is empty, and comes before anything that waits: with it on r drives
-    /// no start misses the epoch, and nothing behind it is acknowledged before.
+    /// Switches to the new epoch and returns the number of its first group. That group is empty and precedes all queued
+    /// records, so nothing is acknowledged in the epoch until recovery is certain to find it.
     pub fn switch(&mut self, now: Elapsed, effects: &mut Effects) -> GroupNumber {
         let Attempt { epoch, took, .. } = self.attempt.take().expect("an epoch was written");
-        assert!(self.paused && self.is_still(), "no group of the epoch before is under way");
+        assert!(self.paused && self.is_still(), "no group of the previous epoch is in flight");
         let acknowledged = self.flight.acknowledged();
-        assert_eq!(acknowledged, epoch.kept, "everything of the epoch before is kept");
-        assert_eq!(acknowledged, self.last_formed, "and nothing else was formed");
+        assert_eq!(acknowledged, epoch.kept, "all groups of the previous epoch are kept");
+        assert_eq!(acknowledged, self.last_formed, "no further group was formed");
         for (&drive, place) in &took {
             self.segments[drive].took_epoch(place.segment);
         }
         let drives = &self.drives;
         let member = |drive: &usize| epoch.quorum.contains(drives[*drive]);
-        // Those that were used stay in front, as long as they are quick.
+        // Preserve the order of preference, and add joining drives at the end.
         let mut healthy: Vec<usize> = self.flight.healthy().to_vec();
         let fails = |drive: usize| self.failed.iter().any(|failure| failure.drive == drives[drive]);
         let joined = took.keys().copied().filter(|drive| !healthy.contains(drive) && !fails(*drive));
@@ -201,8 +201,8 @@ impl Pipeline {
         first
     }
 
-    /// Goes on in the present epoch. One that was being written is never begun: no group of it exists anywhere, and the next
-    /// one says so.
+    /// Resumes in the current epoch. An epoch that was being written is abandoned: it has no groups, and the next epoch
+    /// lists it as void.
     pub fn resume(&mut self, now: Elapsed, effects: &mut Effects) {
         if let Some(attempt) = self.attempt.take() {
             self.given_up.push(attempt.epoch);

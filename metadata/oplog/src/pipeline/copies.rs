@@ -1,5 +1,5 @@
-//! How many drives hold each group, and which groups need one more. A drive that was left counts for nothing here, although
-//! a start may still find what lies there.
+//! Tracks the number of copies of each group and finds under-replicated groups. Copies on excluded drives are not
+//! counted, although recovery may still find them.
 
 use std::sync::Arc;
 
@@ -10,17 +10,16 @@ use super::{Effects, Pipeline, Stored};
 use crate::drive_set::DriveSet;
 use crate::group::{GroupName, GroupNumber};
 
-/// A group that lies on fewer healthy drives than it should.
+/// An under-replicated group and the drive that should receive a copy.
 #[derive(Debug)]
 pub(crate) struct Short {
     pub name: GroupName,
-    /// Where it lies, the best place to read it first.
+    /// Existing copies, in order of preference for reading.
     pub places: Vec<(usize, Place)>,
-    /// Where it should lie too.
     pub target: usize,
 }
 
-/// The drives that each group should lie on some of.
+/// A replication goal: each group must be on `copies` of these drives.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Members {
     pub drives: DriveSet,
@@ -28,7 +27,7 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    /// How many of them hold a group.
+    /// The number of these drives that store the group.
     fn holders(self, stored: &Stored) -> usize {
         let holders: DriveSet = stored.places.iter().map(|(drive, _)| *drive).collect();
         holders.and(self.drives).len()
@@ -36,18 +35,18 @@ impl Members {
 }
 
 impl Pipeline {
-    /// The drives that are well, and what the epoch asks of them.
+    /// The healthy drives and the current number of copies.
     pub fn members(&self) -> Members {
         Members { drives: self.flight.healthy().iter().copied().collect(), copies: self.copies }
     }
 
-    /// Acknowledged groups behind a number that lie on too few drives that are well, see [`Self::lacking`].
+    /// Like [`Self::under_replicated_on`], for the current healthy drives.
     pub fn next_short(&self, behind: GroupNumber, most: usize, now: Elapsed) -> Vec<Short> {
         if self.short == 0 { Vec::new() } else { self.lacking(self.members(), behind, most, now) }
     }
 
-    /// Acknowledged groups behind a number that lie on too few of some drives, in order, at most so many, each with a drive
-    /// that can take it.
+    /// Returns, in order, up to `limit` acknowledged groups after `after` that have too few copies on `members`. Groups
+    /// without a possible target drive are skipped.
     pub fn lacking(&self, members: Members, behind: GroupNumber, most: usize, now: Elapsed) -> Vec<Short> {
         let last = self.flight.acknowledged();
         let first = behind.next().max(self.floor_acknowledged);
@@ -63,14 +62,14 @@ impl Pipeline {
         short.take(most).collect()
     }
 
-    /// Whether every acknowledged group lies on enough of some drives. Looks at all of them.
+    /// Whether every acknowledged group has enough copies on `members`. Scans all groups.
     pub fn lies_on(&self, members: Members) -> bool {
         let acknowledged = self.floor_acknowledged..=self.flight.acknowledged();
         let lacks = |stored: &Stored| members.holders(stored) < members.copies;
         acknowledged.is_empty() || !self.stored.range(acknowledged).any(|(_, stored)| lacks(stored))
     }
 
-    /// What became of a copy.
+    /// Handles the completion of a copy.
     pub fn copied(
         &mut self,
         drive: usize,
@@ -83,7 +82,7 @@ impl Pipeline {
         match result {
             Ok(place) => {
                 self.segments[drive].note(place.segment, name.number);
-                // A group that was purged meanwhile is nobody's any more.
+                // The group may have been purged in the meantime.
                 let members = self.members();
                 if let Some(stored) = self.stored.get_mut(&name.number).filter(|stored| stored.epoch == name.epoch) {
                     let was_short = members.holders(stored) < members.copies;
@@ -98,18 +97,17 @@ impl Pipeline {
         }
     }
 
-    /// A copy is on its way to a drive.
     pub fn copying(&mut self, drive: usize, number: GroupNumber, now: Elapsed) {
         self.pace.sent(drive, number, now);
     }
 
-    /// A drive that was full has room again, and holds the record of an epoch.
+    /// Restores a drive that was full and has now stored the record of `epoch`.
     pub fn has_room_again(&mut self, drive: usize, epoch: EpochId, place: Place, effects: &mut Effects) {
-        // The epoch may have changed meanwhile; then it is asked again.
+        // If the epoch has changed in the meantime, the next check writes the new record.
         if epoch == self.epoch.id && self.stopped.is_none() && self.full.remove(&drive) {
             self.segments[drive].took_epoch(place.segment);
             let name = self.drives[drive];
-            tracing::info!(drive = %name, "the log uses a drive again that was full");
+            tracing::info!(drive = %name, "the operation log resumed using a drive that was full");
             self.failed.retain(|failure| failure.drive != name);
             self.flight.returned(drive);
             self.count_short();
@@ -117,7 +115,7 @@ impl Pipeline {
         }
     }
 
-    /// Counts anew how many groups are short. Looks at all of them: only after a drive came or went.
+    /// Recounts the under-replicated groups. This scans all groups, so call it only when a drive fails or returns.
     pub fn count_short(&mut self) {
         let acknowledged = self.floor_acknowledged..=self.flight.acknowledged();
         let members = self.members();
@@ -134,7 +132,7 @@ impl Pipeline {
         self.stored.get(&number).is_some_and(|stored| members.holders(stored) < members.copies)
     }
 
-    /// Places in the order in which to read from them: drives that are well first, those that were left last.
+    /// Sorts copies for reading: healthy drives first, excluded drives last.
     pub fn best_first(&self, places: &[(usize, Place)]) -> Vec<(usize, Place)> {
         let healthy = self.flight.healthy();
         let mut places = places.to_vec();
@@ -142,8 +140,7 @@ impl Pipeline {
         places
     }
 
-    /// One of some drives that owes no answer for long and does not hold the group; another one for each number, so that
-    /// copies spread.
+    /// Selects a drive that is not slow and lacks the group. The choice rotates by group number to spread the copies.
     fn target_for(&self, members: Members, number: GroupNumber, stored: &Stored, now: Elapsed) -> Option<usize> {
         let holds = |drive: usize| stored.places.iter().any(|(holder, _)| *holder == drive);
         let fits = |drive: &usize| !holds(*drive) && !self.pace.is_slow(*drive, self.patience, now);

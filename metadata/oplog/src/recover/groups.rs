@@ -1,5 +1,5 @@
-//! Which groups count: those of the newest epoch and its ancestors, as far as each of them counts, up to the first gap
-//! behind the last durable end that any of them names.
+//! Selects the groups to keep: the valid groups of the base epoch and its ancestors, up to the first gap after the
+//! highest recorded durable end.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -12,7 +12,7 @@ use crate::finding::DriveFinding;
 use crate::group::{GroupDigest, GroupName, GroupNumber};
 use crate::refusal::Refusal;
 
-/// One number of the sequence, over all drives.
+/// The copies of one group number across all drives.
 #[derive(Debug)]
 struct Slot {
     epoch: EpochId,
@@ -22,7 +22,7 @@ struct Slot {
     damaged: DriveSet,
 }
 
-/// What is kept, and the durable end that was named: everything up to it had been acknowledged.
+/// Returns the kept groups and the durable end, up to which all groups are known to have been acknowledged.
 pub(super) fn keep(
     found: &[DriveFinding],
     base: &EpochRecord,
@@ -35,7 +35,7 @@ pub(super) fn keep(
     while is_here(last.next()) {
         last = last.next();
     }
-    // A floor that an unacknowledged group names never took effect; all those up to the last one kept may have.
+    // The floors of kept groups may have taken effect. Those of later groups never did.
     let floor = slots.range(..=last).map(|(_, slot)| slot.floor).fold(base.floor, GroupNumber::max);
     let mut hole = None;
     let mut number = floor;
@@ -60,12 +60,12 @@ pub(super) fn keep(
         .take_while(|(number, _)| **number <= last)
         .map(|(&number, slot)| KeptGroup { name: GroupName { epoch: slot.epoch, number }, holders: slot.holders })
         .collect::<Vec<_>>();
-    assert_eq!(groups.len() as u64, (last.0 + 1).saturating_sub(floor.0), "what is kept has no gap");
+    assert_eq!(groups.len() as u64, (last.0 + 1).saturating_sub(floor.0), "the kept groups are consecutive");
     Ok((Kept { floor, last, groups }, durable.min(last)))
 }
 
 fn gather(found: &[DriveFinding], base: &EpochRecord) -> Result<(BTreeMap<GroupNumber, Slot>, GroupNumber), Refusal> {
-    // A lookup, because a record may name many thousand ancestors and a drive hold millions of groups.
+    // Use a map, because there may be thousands of ancestors and millions of groups.
     let mut counts: HashMap<EpochId, (GroupNumber, GroupNumber)> =
         base.ancestors.iter().map(|ancestor| (ancestor.epoch, (ancestor.first, ancestor.last))).collect();
     counts.insert(base.id, (base.kept.next(), GroupNumber(u64::MAX)));
@@ -77,7 +77,7 @@ fn gather(found: &[DriveFinding], base: &EpochRecord) -> Result<(BTreeMap<GroupN
     for (position, finding) in found.iter().enumerate() {
         for group in finding.groups.iter().filter(|group| counts(group.name)) {
             let slot = slots.entry(group.name.number).or_insert_with(|| Slot::of(group.name.epoch));
-            assert_eq!(slot.epoch, group.name.epoch, "each number counts in one epoch only");
+            assert_eq!(slot.epoch, group.name.epoch, "each group number is valid in only one epoch");
             slot.holders.insert(position);
             slot.floor = group.floor;
             if slot.digest.replace(group.digest).is_some_and(|digest| digest != group.digest) {
@@ -119,9 +119,9 @@ impl Judge<'_> {
         Refusal::Hole { number, durable, missing: self.missing(), damaged: self.damaged(number) }
     }
 
-    /// What was once synced behind what is kept, and reads back wrong wherever it is. Nobody may have been told that it is
-    /// durable: on fewer than r drives it never was, and drives where it is damaged or that are not here may have held
-    /// it. It may even lie behind a gap, where it allowed what was before it to be purged.
+    /// Fails if a group after `last` has only corrupt copies but may have been acknowledged, which is possible if the
+    /// corrupt and missing drives together form a write quorum. Such a group may even follow a gap, if it allowed the
+    /// groups before it to be purged.
     fn behind(&self, last: GroupNumber) -> Result<(), Refusal> {
         let missing = self.missing();
         let unread = self.slots.range(last.next()..).filter(|(_, slot)| slot.holders.is_empty());

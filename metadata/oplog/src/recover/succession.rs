@@ -1,5 +1,4 @@
-//! The epoch that follows: its roster, the copies that must be made before it is written, and the quorums that must sync
-//! it before anything is written under it.
+//! Plans the next epoch: its drive set, the copies to make before writing it, and the quorums that must sync it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +33,7 @@ pub(super) fn succeed(
         Choice { living: &here, failing: &setting.failing, leaving: &leaving, copies_wanted: setting.copies_wanted };
     let quorum = choice.quorum(base.map(|base| &base.quorum), setting.new_epoch).ok_or(Refusal::NoDrives)?;
 
-    // A drive that is named lost but is here may still be written to for the old quorum's sake.
+    // A drive that was declared lost but is present may still be written to satisfy the old quorum.
     let present = |drive: DriveId| position_of.contains_key(&drive);
     let mut forced = orders.accept_loss;
     let mut witnesses = Vec::new();
@@ -86,8 +85,8 @@ pub(super) fn succeed(
     Ok(Decision::Start(Box::new(StartPlan { base: base.map(|base| base.id), kept, copies, joining, epoch })))
 }
 
-/// Whether what the old roster's arithmetic promised for acknowledged groups does not carry over to the new one, so that
-/// each of them must be seen on r drives of it: a drive leaves, one has forgotten, or there are to be more copies.
+/// Whether the old drive set's guarantee for acknowledged groups fails to carry over, so that each must be verified on
+/// r drives of the new set. This is the case if a drive leaves or has lost data, or if r grows.
 fn must_copy_everything(
     found: &[DriveFinding],
     base: &EpochRecord,

@@ -1,14 +1,14 @@
-//! A model of drives, starts and crashes, thrown at the decision. Each test prints the seed that replays a failure.
+//! Randomized tests of the recovery decision against a model of drives and crashes. A failure prints its seed.
 
 mod rules;
 mod world;
 
 use world::World;
 
-/// Appends, crashes with any subset synced, drives away, coming back stale, wiped, damaged and replaced, starts cut short
-/// anywhere: whatever a start finds afterwards, nothing acknowledged is missing from it or different in it.
+/// Covers crashes with any subset of writes synced; unavailable, stale, wiped, corrupt and replaced drives; and
+/// recoveries interrupted at any step.
 #[test]
-fn nothing_acknowledged_is_ever_lost() {
+fn acknowledged_groups_are_never_lost() {
     let (first, count) = match std::env::var("CAIRN_SEED") {
         Ok(seed) => (seed.parse().expect("CAIRN_SEED is a number"), 1),
         Err(_) => {
@@ -39,12 +39,12 @@ fn nothing_acknowledged_is_ever_lost() {
     }
     assert!(
         count < 20_000 || (starts > 20_000 && refusals > 1_000),
-        "the worlds are interesting: {starts}, {refusals}"
+        "expected both successful and rejected recoveries: {starts}, {refusals}"
     );
 }
 
 #[test]
-fn one_seed_is_one_run() {
+fn simulation_is_deterministic_for_seed() {
     let run = || {
         let mut world = World::new(42);
         (0..30).for_each(|_| world.step());

@@ -1,4 +1,4 @@
-//! The roster changes while the log runs: drives join and leave, writes go on, and a start finds what that promised.
+//! Tests of online reconfiguration.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,20 +24,20 @@ async fn fill(log: &OpLog, numbers: std::ops::Range<u64>) {
     }
 }
 
-/// Every pair of the first six is replaced while the log runs; then the four others may be two, and no start is needed between.
+/// Replaces each pair of six drives online, then recovers with two more drives unavailable.
 #[tokio::test]
-async fn any_two_drives_are_replaced_without_a_start() {
+async fn any_two_drives_can_be_replaced_online() {
     for first in 1..=6_u64 {
         for second in first + 1..=6 {
             let mut fleet = Fleet::new(first * 10 + second, 6);
             let (log, _) = fleet.open().await.unwrap();
             fill(&log, 0..30).await;
-            // They fail, and are replaced; what they held is on others.
+            // One of the drives fails before it is replaced.
             fleet.disk(first).fail_next(Operation::Sync, "");
             fill(&log, 30..40).await;
             fleet.add();
             fleet.add();
-            let epoch = log.change_roster(change(&fleet, &[first, second])).await.unwrap().expect("it changes");
+            let epoch = log.change_roster(change(&fleet, &[first, second])).await.unwrap().expect("the drive set changes");
             assert_eq!((epoch.quorum.roster.len(), epoch.quorum.copies), (6, 3));
             assert!(roster(&log).iter().all(|id| ![first, second].contains(id)) && roster(&log).ends_with(&[7, 8]));
             let stats = log.stats();
@@ -45,12 +45,12 @@ async fn any_two_drives_are_replaced_without_a_start() {
             fill(&log, 40..50).await;
             assert!(
                 log.change_roster(change(&fleet, &[first, second])).await.unwrap().is_none(),
-                "it is as it should be"
+                "reconfiguration is idempotent"
             );
             drop(log);
             tokio::task::yield_now().await;
             fleet.crash();
-            // Neither they nor two others are needed; nobody has to say that they are lost.
+            // Recovery needs neither the replaced drives nor two others, and no operator override.
             fleet.options.formed = true;
             let others: Vec<u64> = (1..=8).filter(|id| ![first, second].contains(id)).collect();
             let away = [first, second, others[(first as usize) % 6], others[(second as usize) % 6]];
@@ -61,7 +61,7 @@ async fn any_two_drives_are_replaced_without_a_start() {
 }
 
 #[tokio::test]
-async fn a_drive_more_makes_more_copies() {
+async fn adding_drives_raises_copies() {
     let mut fleet = Fleet::new(2, 1);
     fleet.options.copies_wanted = 1;
     let (log, _) = fleet.open().await.unwrap();
@@ -74,7 +74,7 @@ async fn a_drive_more_makes_more_copies() {
     fill(&log, 20..30).await;
     log.close().await.unwrap();
     fleet.options.formed = true;
-    // Everything that was there before lies on two drives, so any may be away.
+    // All earlier groups now have two copies, so any one drive may be unavailable.
     for away in 1..=3 {
         let (log, mut recovered) = fleet.open_with(|drive| drive.0 != away).await.unwrap();
         assert_eq!(all(&mut recovered).await.len(), 30, "without {away}");
@@ -83,7 +83,7 @@ async fn a_drive_more_makes_more_copies() {
 }
 
 #[tokio::test]
-async fn a_drive_that_cannot_join_leaves_the_log_as_it_was() {
+async fn failed_join_leaves_log_unchanged() {
     let mut fleet = Fleet::new(3, 4);
     let (log, _) = fleet.open().await.unwrap();
     fill(&log, 0..10).await;
@@ -94,11 +94,11 @@ async fn a_drive_that_cannot_join_leaves_the_log_as_it_was() {
     assert!(matches!(error, ChangeError::Drive(_)), "{error}");
     assert_eq!((log.stats().epoch.id, roster(&log)), (before, vec![1, 2, 3, 4]));
     fill(&log, 10..20).await;
-    // Another one takes its place; the attempt that was given up is an ancestor of which nothing counts.
+    // Other drives join instead. The abandoned attempt becomes a void ancestor.
     fleet.add();
     fleet.add();
     log.change_roster(change(&fleet, &[])).await.unwrap().unwrap();
-    assert_eq!(roster(&log), [1, 2, 3, 4, 6, 7], "one that failed here fails until the next start");
+    assert_eq!(roster(&log), [1, 2, 3, 4, 6, 7], "a failed drive is not retried until restart");
     fill(&log, 20..30).await;
     log.close().await.unwrap();
     fleet.options.formed = true;
@@ -107,7 +107,7 @@ async fn a_drive_that_cannot_join_leaves_the_log_as_it_was() {
 }
 
 #[tokio::test]
-async fn too_few_drives_and_strangers_change_nothing() {
+async fn reconfiguration_fails_with_foreign_drive_or_without_quorum() {
     let mut fleet = Fleet::new(4, 2);
     fleet.options.copies_wanted = 2;
     let (log, _) = fleet.open().await.unwrap();
@@ -125,12 +125,12 @@ async fn too_few_drives_and_strangers_change_nothing() {
     fleet.disk(2).fail_next(Operation::Sync, "");
     drop(log.append(vec![entries(10, &["never acknowledged"])]).unwrap().await.unwrap_err());
     let error = log.change_roster(change(&fleet, &[2])).await.unwrap_err();
-    assert!(matches!(error, ChangeError::Log(_)), "two copies cannot be promised any more: {error}");
+    assert!(matches!(error, ChangeError::Log(_)), "the write quorum is lost: {error}");
 }
 
-/// Those who write while the roster changes wait for it and are answered, in order, and find everything again.
+/// Appends wait during each pause, complete in order and survive a crash.
 #[tokio::test]
-async fn writes_go_on_while_the_roster_changes() {
+async fn appends_continue_during_reconfiguration() {
     let mut fleet = Fleet::new(6, 6);
     fleet.options.segment_bytes = 64 << 10;
     let (log, _) = fleet.open().await.unwrap();
@@ -163,7 +163,7 @@ async fn writes_go_on_while_the_roster_changes() {
     drop(log);
     tokio::task::yield_now().await;
     fleet.crash();
-    // None of the ten is needed, nor two of those that came.
+    // Recovery needs neither the ten removed drives nor two of the new ones.
     fleet.options.formed = true;
     let (log, recovered) = fleet.open_with(|drive| drive.0 > 12).await.unwrap();
     assert_eq!(recovered.next_index, Some(next));

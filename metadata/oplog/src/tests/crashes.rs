@@ -1,5 +1,5 @@
-//! Power cuts at any point of anything, drives that stay away and come back, or come from another node, from a seed: what was acknowledged is there,
-//! in order, and what is there is what was appended up to some point.
+//! Randomized crash tests with power failures and with unavailable, stale and foreign drives. The recovered log must be
+//! a prefix of the appended records that includes everything acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -12,7 +12,7 @@ use cairn_journal::files::faulty::{FaultPlan, Operation};
 use super::fleet::Fleet;
 use crate::{LogRecord, OpLog, OpLogError, Recovered, RosterChange};
 
-/// What stands after some of the records.
+/// The logical state after a sequence of records.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Standing {
     entries: BTreeMap<u64, Bytes>,
@@ -62,7 +62,7 @@ impl Standing {
     }
 }
 
-/// Everything appended so far that may stand, and how much of it was acknowledged.
+/// The appends that may have survived, and how many of them were acknowledged.
 #[derive(Clone, Default)]
 struct Model {
     units: Vec<(Vec<LogRecord>, Standing)>,
@@ -75,7 +75,7 @@ impl Model {
         self.units.last().map(|(_, standing)| standing.clone()).unwrap_or_default()
     }
 
-    /// What was found is what stood after some unit, none before the last acknowledged one.
+    /// Asserts that `found` is the state after the last acknowledged append or a later one, and discards the rest.
     fn settle(&mut self, found: &Standing) {
         let candidates = self.acknowledged..=self.units.len();
         let standing = |count: usize| if count == 0 { Standing::default() } else { self.units[count - 1].1.clone() };
@@ -120,7 +120,7 @@ impl Model {
             standing.apply(&record);
             records.push(record);
         }
-        // Tells this unit's standing from the one before, whatever else it did.
+        // End with a unique vote, so that each append produces a distinct state.
         self.unique += 1;
         let mark = LogRecord::Vote { payload: Bytes::from(format!("{}", self.unique)) };
         standing.apply(&mark);
@@ -130,15 +130,15 @@ impl Model {
     }
 }
 
-/// Something befalls a drive while the log runs.
+/// Injects a fault into a drive of the running log.
 fn strike(fleet: &Fleet) {
     let disk = &fleet.disks[fleet.below(fleet.disks.len() as u64) as usize].1;
     match fleet.below(4) {
-        // Another drive takes its place, and what it held is copied while the next units come.
+        // Another drive takes over, and re-replication runs concurrently with later appends.
         0 => disk.fail_next(Operation::Sync, ""),
         1 => disk.fail_next(Operation::Write, ""),
         2 => disk.set_plan(FaultPlan { capacity_bytes: 1, ..FaultPlan::default() }),
-        // So slow that others take over: each of its syncs takes longer than the patience with it.
+        // Make every sync slower than the hedge delay.
         _ => {
             let clock = fleet.clock.clone();
             disk.before_each(move |operation, _| {
@@ -150,11 +150,11 @@ fn strike(fleet: &Fleet) {
     }
 }
 
-/// A drive is declared lost, or a fresh one comes, and the roster changes while units come.
+/// Removes or adds a drive, concurrently with appends.
 fn change(fleet: &mut Fleet, log: &OpLog, changed: &Arc<Mutex<u64>>) {
     let lost = &fleet.options.orders.replaced;
     let left = fleet.disks.iter().filter(|(id, _)| !lost.contains(id)).count();
-    // As many may be lost as the arithmetic allows to be away; then a start must be seen to let them go.
+    // Lose no more drives than recovery tolerates. The count resets once they have left the drive set.
     let may_go = lost.len() + 1 < usize::from(fleet.options.copies_wanted)
         && left > 2 * usize::from(fleet.options.copies_wanted) - 2;
     if may_go && fleet.below(2) == 0 {
@@ -171,7 +171,7 @@ fn change(fleet: &mut Fleet, log: &OpLog, changed: &Arc<Mutex<u64>>) {
     let wanted = RosterChange { here, leaving, copies_wanted: fleet.options.copies_wanted };
     let (log, changed) = (log.clone(), changed.clone());
     tokio::spawn(async move {
-        // What stands against it is the drives' failure; that it loses nothing is seen at the next start.
+        // Injected faults may make this fail. The next recovery checks that nothing was lost.
         if let Ok(Some(_)) = log.change_roster(wanted).await {
             *changed.lock().unwrap() += 1;
         }
@@ -192,7 +192,7 @@ async fn live(fleet: &mut Fleet, model: &mut Model, log: &OpLog) -> u64 {
         let done = move |result: Result<(), OpLogError>| {
             if result.is_ok() {
                 let mut reached = reached.lock().unwrap();
-                assert_eq!(*reached + 1, count, "answered in order");
+                assert_eq!(*reached + 1, count, "appends complete in order");
                 *reached = count;
             }
         };
@@ -216,14 +216,14 @@ async fn live(fleet: &mut Fleet, model: &mut Model, log: &OpLog) -> u64 {
         }
     }
     if fleet.below(3) == 0 {
-        // A failure is the drives' crash.
+        // Closing fails if the drives have lost power.
         let _ = log.close().await;
     }
     model.acknowledged = *acknowledged.lock().unwrap();
     *changed.lock().unwrap()
 }
 
-/// Drives that are in no roster any more are put away.
+/// Removes the replaced drives that have left the drive set.
 fn put_away(fleet: &mut Fleet, log: &OpLog) {
     let roster = log.stats().epoch.quorum.clone();
     let lost = std::mem::take(&mut fleet.options.orders.replaced);
@@ -249,7 +249,7 @@ async fn round(seed: u64) -> (u64, u64, u64) {
     for _ in 0..6 {
         let mut away: Vec<DriveId> = Vec::new();
         if fleet.options.formed {
-            // Those that were declared lost may be in the roster still, and are away for good half of the time.
+            // Drives that were declared lost may still be members. They are unavailable half of the time.
             let lost = &fleet.options.orders.replaced;
             if fleet.below(2) == 0 {
                 away.extend(lost);
@@ -259,7 +259,7 @@ async fn round(seed: u64) -> (u64, u64, u64) {
                 away.push(fleet.disks[fleet.below(fleet.disks.len() as u64) as usize].0);
             }
         }
-        // The power may go while the log starts, or later, at each drive in another moment.
+        // Power may fail during or after recovery, at a different time on each drive.
         let power_goes = fleet.below(3) > 0;
         if power_goes {
             for (_, disk) in &fleet.disks {
@@ -282,16 +282,16 @@ async fn round(seed: u64) -> (u64, u64, u64) {
             }
             Err(error) => {
                 failed += 1;
-                assert!(power_goes, "{error}, and nothing failed");
+                assert!(power_goes, "failed without an injected fault: {error}");
             }
         }
-        // Whatever still runs ends here.
+        // Let the remaining tasks finish.
         for _ in 0..3 {
             tokio::task::yield_now().await;
         }
         fleet.crash();
     }
-    // Once the faults have stopped, it starts with all drives.
+    // Without faults, recovery from all drives succeeds.
     let (log, mut recovered) = fleet.open().await.unwrap();
     let found = Standing::of(&log, &recovered).await;
     model.settle(&found);
@@ -299,12 +299,12 @@ async fn round(seed: u64) -> (u64, u64, u64) {
     log.close().await.unwrap();
     if let Some(moved) = &fleet.moved {
         assert_eq!(recovered.report.foreign, [moved.id]);
-        assert!(moved.is_untouched(), "the log of another node is left alone");
+        assert!(moved.is_untouched(), "the foreign log is not modified");
     }
     (opened, failed, changed)
 }
 
-/// The first seed, and how many.
+/// Returns the first seed and the number of seeds.
 fn seeds() -> (u64, u64) {
     match std::env::var("CAIRN_SEED") {
         Ok(seed) => (seed.parse().expect("CAIRN_SEED is a number"), 1),
@@ -315,7 +315,7 @@ fn seeds() -> (u64, u64) {
 }
 
 #[test]
-fn what_was_acknowledged_survives_every_crash() {
+fn acknowledged_appends_survive_crashes() {
     let (first, count) = seeds();
     let (mut opened, mut failed, mut changed) = (0, 0, 0);
     for seed in first..first + count {
@@ -335,12 +335,12 @@ fn what_was_acknowledged_survives_every_crash() {
             }
         }
     }
-    eprintln!("{opened} starts, {failed} cut short, {changed} changes of the roster");
-    assert!(count < 300 || (opened > 300 && failed > 30 && changed > 100), "the rounds are interesting");
+    eprintln!("{opened} recoveries, {failed} interrupted, {changed} reconfigurations");
+    assert!(count < 300 || (opened > 300 && failed > 30 && changed > 100), "too few of the scenarios occurred");
 }
 
-/// The drives are parted in two, each half with a process of its own on it, both at once. At most one of them acknowledges anything;
-/// and once all drives are together again, what it acknowledged is there.
+/// Splits the drives in two and opens the log on both halves at once. At most one may acknowledge an append, and that
+/// append must survive when the drives are reunited.
 async fn part(seed: u64) -> Option<u64> {
     let mut fleet = Fleet::new(seed, 1 + seed % 7);
     fleet.options.copies_wanted = 1 + (seed / 7 % 3) as u8;
@@ -371,9 +371,9 @@ async fn part(seed: u64) -> Option<u64> {
         };
         if answer.is_ok() {
             assert!(!read_only);
-            assert_eq!(writing.replace(found.clone()), None, "both halves acknowledge: {halves:?}");
+            assert_eq!(writing.replace(found.clone()), None, "both halves acknowledged: {halves:?}");
         }
-        // Whoever reads sees everything that was acknowledged, whether or not it can write.
+        // A log that opens, even read-only, contains everything that was acknowledged.
         model.clone().settle(found);
     }
     let wrote = writing.as_ref().map(|found| found.next);
@@ -397,7 +397,7 @@ async fn part(seed: u64) -> Option<u64> {
 }
 
 #[test]
-fn two_halves_never_both_acknowledge() {
+fn split_drive_set_has_at_most_one_writer() {
     let (first, count) = seeds();
     let mut wrote = 0;
     for seed in first..first + count {
@@ -413,5 +413,5 @@ fn two_halves_never_both_acknowledge() {
             }
         }
     }
-    assert!(count < 300 || (wrote > 50 && wrote < count - 20), "both happens: {wrote} of {count} halves went on");
+    assert!(count < 300 || (wrote > 50 && wrote < count - 20), "expected both outcomes: {wrote} of {count} splits had a writer");
 }

@@ -1,4 +1,4 @@
-//! Drives, each with a filesystem of its own, and a log over some of them.
+//! A test fixture: a set of drives, each with its own simulated file system.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ fn options(clock: Arc<ManualClock>) -> Options {
 
 pub(super) struct Fleet {
     pub disks: Vec<(DriveId, FaultyFiles)>,
-    /// A drive of another node that was put into this one, and what its log consists of.
+    /// A drive that contains another node's log.
     pub moved: Option<Moved>,
     pub entropy: Arc<SeededEntropy>,
     pub options: Options,
@@ -45,7 +45,7 @@ impl Moved {
         LogDrive { id: self.id, dir: "/drive".into(), files: self.disk.shared() }
     }
 
-    /// Whether its log is what it was on the node that it came from.
+    /// Whether the foreign log is byte-for-byte unchanged.
     pub fn is_untouched(&self) -> bool {
         bytes_of(&self.disk) == self.log
     }
@@ -70,7 +70,7 @@ impl Fleet {
         self.entropy.next_u64() % bound
     }
 
-    /// Puts a drive of another node among the others.
+    /// Adds a drive that contains another node's log.
     pub async fn move_in(&mut self) {
         let id = DriveId(900);
         let disk = FaultyFiles::new(self.seed ^ id.0, FaultPlan::default());
@@ -95,7 +95,6 @@ impl Fleet {
         OpLog::open(drives, identity(), self.options.clone(), self.entropy.clone(), Shell::Task).await
     }
 
-    /// All drives, as they are handed in.
     pub fn here(&self) -> Vec<LogDrive> {
         let drive =
             |(id, disk): &(DriveId, FaultyFiles)| LogDrive { id: *id, dir: "/drive".into(), files: disk.shared() };
@@ -115,7 +114,7 @@ impl Fleet {
     }
 }
 
-/// Names and bytes of everything that a drive's log consists of.
+/// The names and contents of all files in a drive's log directory.
 pub(super) fn bytes_of(disk: &FaultyFiles) -> Vec<(String, Vec<u8>)> {
     let dir = Path::new("/drive/log");
     let names = disk.list(dir).unwrap();

@@ -1,4 +1,4 @@
-//! What becomes of a running log when its drives fail, hang, fill up or vanish.
+//! Tests of a running log whose drives fail, hang, fill up or disappear.
 
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex};
@@ -13,7 +13,7 @@ use cairn_journal::files::real::RealFiles;
 use super::fleet::{Fleet, entries, identity, vote};
 use crate::{LogDrive, OpLog, Options};
 
-/// A disk whose syncs wait while it is shut.
+/// Blocks a disk's syncs while it is closed.
 #[derive(Clone, Default)]
 struct Gate(Arc<(Mutex<bool>, Condvar)>);
 
@@ -37,7 +37,7 @@ impl Gate {
     }
 }
 
-/// Six drives with threads of their own, so that one may hang while others go on.
+/// Opens a log on six drives with their own threads, so that one can hang independently.
 async fn threaded(seed: u64) -> (Fleet, OpLog, Vec<Gate>) {
     let mut fleet = Fleet::new(seed, 6);
     fleet.options.clock = SystemClock::start();
@@ -54,18 +54,18 @@ async fn threaded(seed: u64) -> (Fleet, OpLog, Vec<Gate>) {
 async fn until(what: &str, ready: impl Fn() -> bool) {
     let begun = Instant::now();
     while !ready() {
-        assert!(begun.elapsed() < Duration::from_secs(20), "not within 20 s: {what}");
+        assert!(begun.elapsed() < Duration::from_secs(20), "timed out after 20 s: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_append_waits_for_a_sync_that_hangs() {
+async fn hung_sync_is_hedged() {
     let (_fleet, log, gates) = threaded(1).await;
     for number in 0..20 {
         log.append(vec![entries(number, &["before"])]).unwrap().await.unwrap();
     }
-    // Two of the three drives that groups go to.
+    // Block two of the three drives in use.
     gates[0].shut(true);
     gates[1].shut(true);
     let begun = Instant::now();
@@ -73,16 +73,16 @@ async fn no_append_waits_for_a_sync_that_hangs() {
         log.append(vec![entries(number, &["during"])]).unwrap().await.unwrap();
     }
     let took = begun.elapsed();
-    assert!(took < Duration::from_secs(1), "the longest pause is below a second: {took:?}");
+    assert!(took < Duration::from_secs(1), "appends took too long: {took:?}");
     let stats = log.stats();
-    assert_eq!(stats.healthy[4..], [DriveId(1), DriveId(2)], "they are chosen last from now on");
-    assert!(stats.late > 0 && stats.failed.is_empty(), "late is not failed");
+    assert_eq!(stats.healthy[4..], [DriveId(1), DriveId(2)], "slow drives have the lowest priority");
+    assert!(stats.late > 0 && stats.failed.is_empty(), "a slow drive is not treated as failed");
     gates.iter().for_each(|gate| gate.shut(false));
     log.close().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drive_that_never_answers_is_given_up_and_its_copies_are_made_anew() {
+async fn unresponsive_drive_is_excluded_and_rereplicated() {
     let mut fleet = Fleet::new(2, 6);
     fleet.options.clock = SystemClock::start();
     fleet.options.late_after = Duration::from_millis(20);
@@ -98,15 +98,15 @@ async fn a_drive_that_never_answers_is_given_up_and_its_copies_are_made_anew() {
     }
     gates[0].shut(true);
     log.append(vec![entries(50, &["x"])]).unwrap().await.unwrap();
-    until("it is given up", || log.stats().failed == [DriveId(1)]).await;
-    until("all of it lies on three drives again", || log.stats().short == 0).await;
+    until("the drive is excluded", || log.stats().failed == [DriveId(1)]).await;
+    until("all groups are fully replicated", || log.stats().short == 0).await;
     assert!(log.stats().copied >= 50, "{:?}", log.stats());
     gates[0].shut(false);
     log.close().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pause_of_all_drives_moves_nothing() {
+async fn stall_of_all_drives_causes_no_hedging() {
     let (_fleet, log, gates) = threaded(3).await;
     log.append(vec![entries(0, &["before"])]).unwrap().await.unwrap();
     gates.iter().for_each(|gate| gate.shut(true));
@@ -121,7 +121,7 @@ async fn a_pause_of_all_drives_moves_nothing() {
 }
 
 #[tokio::test]
-async fn copies_of_a_lost_drive_are_made_anew_while_writes_go_on() {
+async fn rereplication_runs_concurrently_with_appends() {
     let mut fleet = Fleet::new(4, 6);
     let (log, _) = fleet.open().await.unwrap();
     for number in 0..100 {
@@ -133,10 +133,10 @@ async fn copies_of_a_lost_drive_are_made_anew_while_writes_go_on() {
             log.append(vec![entries(50 + 50 * failing + number, &["more"])]).unwrap().await.unwrap();
         }
     }
-    until("all of it lies on three drives again", || log.stats().short == 0).await;
+    until("all groups are fully replicated", || log.stats().short == 0).await;
     assert_eq!(log.stats().failed.len(), 2);
     log.close().await.unwrap();
-    // Nothing of the two is needed: a start without them, that takes two others in, finds nothing to copy.
+    // Recovery with replacements for the two failed drives has nothing left to copy.
     fleet.disks.drain(..2);
     fleet.add();
     fleet.add();
@@ -148,7 +148,7 @@ async fn copies_of_a_lost_drive_are_made_anew_while_writes_go_on() {
 }
 
 #[tokio::test]
-async fn a_drive_that_was_full_is_used_again_when_it_has_room() {
+async fn full_drive_is_restored_when_space_is_freed() {
     let mut fleet = Fleet::new(5, 3);
     fleet.options.segment_bytes = 64 << 10;
     fleet.options.copies_wanted = 2;
@@ -159,10 +159,10 @@ async fn a_drive_that_was_full_is_used_again_when_it_has_room() {
     }
     assert_eq!(log.stats().failed, [DriveId(2)]);
     fleet.disk(2).set_plan(FaultPlan::default());
-    until("it is used again", || log.stats().healthy.contains(&DriveId(2))).await;
+    until("the drive is restored", || log.stats().healthy.contains(&DriveId(2))).await;
     assert!(log.stats().failed.is_empty());
-    until("every group has its copies", || log.stats().short == 0).await;
-    // With one of the others gone, it is needed.
+    until("all groups are fully replicated", || log.stats().short == 0).await;
+    // After another drive fails, the restored one is needed for the quorum.
     fleet.disk(1).fail_next(Operation::Sync, "");
     log.append(vec![vote("on two and three")]).unwrap().await.unwrap();
     assert_eq!(log.stats().failed, [DriveId(1)]);
@@ -170,7 +170,7 @@ async fn a_drive_that_was_full_is_used_again_when_it_has_room() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_that_vanishes_is_noticed_although_its_syncs_succeed() {
+async fn deleted_directory_is_detected_although_syncs_succeed() {
     let root = tempfile::tempdir().unwrap();
     let dir = |id: u64| root.path().join(format!("d{id}"));
     let drives =
@@ -185,9 +185,9 @@ async fn a_directory_that_vanishes_is_noticed_although_its_syncs_succeed() {
     }
     std::fs::remove_dir_all(dir(1)).unwrap();
     log.append(vec![entries(20, &["synced to a file without a name"])]).unwrap().await.unwrap();
-    until("it is left", || log.stats().failed == [DriveId(1)]).await;
-    until("all of it lies on two drives again", || log.stats().short == 0).await;
+    until("the drive is excluded", || log.stats().failed == [DriveId(1)]).await;
+    until("all groups are fully replicated", || log.stats().short == 0).await;
     log.append(vec![entries(21, &["after"])]).unwrap().await.unwrap();
     log.close().await.unwrap();
-    assert!(!Path::new(&dir(1)).exists(), "nothing is made where a drive was");
+    assert!(!Path::new(&dir(1)).exists(), "the directory is not recreated");
 }

@@ -1,4 +1,4 @@
-//! Over real directories, with threads.
+//! Tests on real directories, with I/O threads.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -44,7 +44,7 @@ fn tree(root: &Path) -> Vec<(String, Vec<u8>)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn concurrent_appends_survive_a_restart_without_two_drives() {
+async fn concurrent_appends_survive_restart_without_two_drives() {
     let root = tempfile::tempdir().unwrap();
     let six = [1, 2, 3, 4, 5, 6];
     let (log, _) = open(root.path(), &six, false).await.unwrap();
@@ -73,7 +73,7 @@ async fn concurrent_appends_survive_a_restart_without_two_drives() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refusal_leaves_no_trace() {
+async fn rejected_recovery_modifies_nothing() {
     let root = tempfile::tempdir().unwrap();
     let (log, _) = open(root.path(), &[1, 2, 3, 4, 5, 6], false).await.unwrap();
     log.append(vec![entries(0, &["a"])]).unwrap().await.unwrap();
@@ -85,7 +85,7 @@ async fn a_refusal_leaves_no_trace() {
     assert_eq!(before, tree(root.path()));
 }
 
-/// What of a directory this process has open.
+/// Counts this process's open files below `dir`.
 fn open_files(dir: &Path) -> usize {
     let links =
         std::fs::read_dir("/proc/self/fd").unwrap().filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
@@ -93,7 +93,7 @@ fn open_files(dir: &Path) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drive_that_has_left_is_closed_and_the_others_have_all_that_it_had() {
+async fn removed_drive_is_closed_after_rereplication() {
     let root = tempfile::tempdir().unwrap();
     let (log, _) = open(root.path(), &[1, 2, 3, 4], false).await.unwrap();
     for index in 0..50 {
@@ -101,7 +101,7 @@ async fn a_drive_that_has_left_is_closed_and_the_others_have_all_that_it_had() {
     }
     let gone = BTreeSet::from([DriveId(1)]);
     log.let_go(&gone).await;
-    assert!(open_files(&root.path().join("d1")) > 0, "it is in the roster");
+    assert!(open_files(&root.path().join("d1")) > 0, "a member of the drive set stays open");
     let change = RosterChange { here: Vec::new(), leaving: gone.clone(), copies_wanted: 3 };
     log.change_roster(change).await.unwrap().unwrap();
     log.let_go(&gone).await;
@@ -110,7 +110,7 @@ async fn a_drive_that_has_left_is_closed_and_the_others_have_all_that_it_had() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), closed).await.expect("its disk can be taken out");
+    tokio::time::timeout(Duration::from_secs(30), closed).await.expect("all files on the drive are closed");
     std::fs::remove_dir_all(root.path().join("d1")).unwrap();
     log.append(vec![entries(50, &["behind"])]).unwrap().await.unwrap();
     assert_eq!(log.read(0..51, usize::MAX).await.unwrap().len(), 51);

@@ -1,4 +1,4 @@
-//! The running log: drives that fail, order, purging, reading.
+//! Tests of a running log: ordering, drive failures, purging and reading.
 
 use std::sync::{Arc, Mutex};
 
@@ -10,7 +10,7 @@ use super::fleet::{Fleet, all, entries, vote};
 use crate::{LogRecord, OpLogError};
 
 #[tokio::test]
-async fn many_appends_share_groups_and_are_answered_in_order() {
+async fn appends_are_batched_and_complete_in_order() {
     let fleet = Fleet::new(1, 6);
     let (log, _) = fleet.open().await.unwrap();
     let answered = Arc::new(Mutex::new(Vec::new()));
@@ -27,12 +27,12 @@ async fn many_appends_share_groups_and_are_answered_in_order() {
     log.append(vec![vote("last")]).unwrap().await.unwrap();
     assert_eq!(*answered.lock().unwrap(), (0..200).collect::<Vec<_>>());
     let stats = log.stats();
-    assert!(stats.groups <= 4, "200 appends came while one group was under way: {} groups", stats.groups);
+    assert!(stats.groups <= 4, "200 appends should share few groups, but formed {}", stats.groups);
     assert!(stats.writes());
 }
 
 #[tokio::test]
-async fn a_failing_drive_is_left_until_too_few_are_there() {
+async fn failed_drives_are_excluded_until_quorum_is_lost() {
     let fleet = Fleet::new(2, 6);
     let (log, _) = fleet.open().await.unwrap();
     let mut acknowledged = 0;
@@ -60,7 +60,7 @@ async fn a_failing_drive_is_left_until_too_few_are_there() {
 }
 
 #[tokio::test]
-async fn a_full_drive_is_left() {
+async fn full_drive_is_excluded() {
     let mut fleet = Fleet::new(3, 4);
     fleet.options.segment_bytes = 64 << 10;
     let (log, _) = fleet.open().await.unwrap();
@@ -75,7 +75,7 @@ async fn a_full_drive_is_left() {
 }
 
 #[tokio::test]
-async fn purging_gives_space_back_and_keeps_what_is_newest() {
+async fn purge_reclaims_space_and_keeps_control_records() {
     let mut fleet = Fleet::new(4, 6);
     fleet.options.segment_bytes = 64 << 10;
     fleet.options.cache_bytes = 0;
@@ -92,12 +92,12 @@ async fn purging_gives_space_back_and_keeps_what_is_newest() {
     }
     assert!(highest <= 6 * (64 << 10), "{highest} bytes on one drive");
     assert!(matches!(log.read(380..390, 1000).await, Err(OpLogError::NotThere { index: 380 })));
-    assert_eq!(log.read(390..400, 1000).await.unwrap()[0], "390", "from a drive: nothing is cached");
+    assert_eq!(log.read(390..400, 1000).await.unwrap()[0], "390", "read from a drive, since the cache is disabled");
     drop(log);
     tokio::task::yield_now().await;
     fleet.crash();
     fleet.options.formed = true;
-    // Any two drives away: the epoch's record went with no segment.
+    // Any two drives may be unavailable, because reclamation preserved the epoch record.
     for away in 1..=5_u64 {
         let here = |drive: DriveId| ![away, away + 1].contains(&drive.0);
         let (log, recovered) = fleet.open_with(here).await.unwrap();
@@ -110,7 +110,7 @@ async fn purging_gives_space_back_and_keeps_what_is_newest() {
 }
 
 #[tokio::test]
-async fn everything_can_be_purged() {
+async fn all_entries_can_be_purged() {
     let mut fleet = Fleet::new(5, 3);
     fleet.options.copies_wanted = 2;
     let (log, _) = fleet.open().await.unwrap();
@@ -128,7 +128,7 @@ async fn everything_can_be_purged() {
 }
 
 #[tokio::test]
-async fn truncated_entries_are_gone_and_replaced() {
+async fn truncated_entries_are_replaced() {
     let mut fleet = Fleet::new(6, 6);
     fleet.options.cache_bytes = 0;
     let (log, _) = fleet.open().await.unwrap();
@@ -139,8 +139,8 @@ async fn truncated_entries_are_gone_and_replaced() {
     assert!(matches!(log.read(3..4, 1000).await, Err(OpLogError::NotThere { index: 3 })));
     completion.await.unwrap();
     assert_eq!(log.read(0..3, 1000).await.unwrap(), ["0", "1", "two"]);
-    assert_eq!(log.read(0..3, 2).await.unwrap().len(), 2, "as many as the bytes allow");
-    assert_eq!(log.read(0..3, 0).await.unwrap().len(), 1, "one at least");
+    assert_eq!(log.read(0..3, 2).await.unwrap().len(), 2, "the size limit applies");
+    assert_eq!(log.read(0..3, 0).await.unwrap().len(), 1, "at least one entry is returned");
     log.close().await.unwrap();
     let (log, recovered) = fleet.open().await.unwrap();
     assert_eq!(recovered.last_index, Some(2));
@@ -148,7 +148,7 @@ async fn truncated_entries_are_gone_and_replaced() {
 }
 
 #[tokio::test]
-async fn the_queue_is_bounded() {
+async fn full_queue_rejects_appends() {
     let mut fleet = Fleet::new(7, 3);
     fleet.options.queue_bytes = 1000;
     let (log, _) = fleet.open().await.unwrap();

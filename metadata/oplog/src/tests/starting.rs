@@ -1,4 +1,4 @@
-//! Starts: what is found again, what is refused, what is left alone.
+//! Tests of recovery on simulated disks.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -23,7 +23,7 @@ async fn filled(seed: u64) -> Fleet {
 }
 
 #[tokio::test]
-async fn what_was_closed_is_found_again_in_order() {
+async fn records_are_recovered_in_order() {
     let fleet = filled(1).await;
     let (log, mut recovered) = fleet.open().await.unwrap();
     assert_eq!((recovered.first_index, recovered.last_index), (Some(0), Some(39)));
@@ -39,7 +39,7 @@ async fn what_was_closed_is_found_again_in_order() {
 }
 
 #[tokio::test]
-async fn any_two_drives_of_six_may_go() {
+async fn any_two_of_six_drives_may_be_lost() {
     for first in 1..=6_u64 {
         for second in first + 1..=6 {
             let mut fleet = filled(first * 10 + second).await;
@@ -52,7 +52,7 @@ async fn any_two_drives_of_six_may_go() {
             assert_eq!(log.stats().epoch.quorum.roster.len(), 6);
             log.append(vec![entries(40, &["more"])]).unwrap().await.unwrap();
             log.close().await.unwrap();
-            // Everything lies on three drives again: two others may go.
+            // Every group has three copies again, so two more drives may be lost.
             fleet.disks.drain(..2);
             let (_, mut recovered) = fleet.open().await.unwrap();
             assert_eq!(all(&mut recovered).await.len(), 42, "without {first} and {second}, then two more");
@@ -61,7 +61,7 @@ async fn any_two_drives_of_six_may_go() {
 }
 
 #[tokio::test]
-async fn three_of_six_are_refused_by_name_and_nothing_changes() {
+async fn three_missing_drives_are_rejected_without_changes() {
     let fleet = filled(3).await;
     let before: Vec<_> = fleet.disks.iter().map(|(_, disk)| bytes_of(disk)).collect();
     let error = fleet.open_with(|drive| drive.0 > 3).await.unwrap_err();
@@ -77,7 +77,7 @@ async fn three_of_six_are_refused_by_name_and_nothing_changes() {
 }
 
 #[tokio::test]
-async fn an_operator_may_accept_the_loss() {
+async fn operator_can_accept_data_loss() {
     let mut fleet = filled(4).await;
     fleet.disks.drain(..3);
     fleet.options.orders =
@@ -89,18 +89,18 @@ async fn an_operator_may_accept_the_loss() {
 }
 
 #[tokio::test]
-async fn a_lost_log_is_not_begun_again() {
+async fn lost_log_is_not_recreated() {
     let mut fleet = Fleet::new(5, 6);
     fleet.options.formed = true;
     let error = fleet.open().await.unwrap_err();
     assert!(matches!(error, OpLogError::Refused { refusal: Refusal::LogLost { .. }, .. }), "{error}");
     for (_, disk) in &fleet.disks {
-        assert!(disk.list(Path::new("/drive/log")).is_err(), "nothing was made");
+        assert!(disk.list(Path::new("/drive/log")).is_err(), "no directory was created");
     }
 }
 
 #[tokio::test]
-async fn one_and_two_drives_hold_a_log() {
+async fn log_works_on_one_or_two_drives() {
     for count in [1, 2] {
         let mut fleet = Fleet::new(6, count);
         fleet.options.copies_wanted = crate::copies_wanted(count as u8 - 1, 0, count as usize);
@@ -118,7 +118,7 @@ async fn one_and_two_drives_hold_a_log() {
 }
 
 #[tokio::test]
-async fn with_too_few_drives_the_log_is_read_and_not_written() {
+async fn log_without_write_quorum_opens_read_only() {
     let mut fleet = Fleet::new(7, 2);
     fleet.options.copies_wanted = 2;
     let (log, _) = fleet.open().await.unwrap();
@@ -132,7 +132,7 @@ async fn with_too_few_drives_the_log_is_read_and_not_written() {
     assert_eq!(log.read(0..1, 10).await.unwrap(), ["a"]);
     assert!(matches!(log.append(vec![vote("no")]), Err(OpLogError::ReadOnly)));
     assert!(bytes_of(fleet.disk(1)) == before);
-    // An operator's word lets the one go on; the other is stale from then on, and joins again.
+    // An operator override lets one drive continue. The other is then stale and rejoins later.
     fleet.options.orders.given_up = [DriveId(2)].into();
     let (log, _) = fleet.open_with(|drive| drive.0 == 1).await.unwrap();
     log.append(vec![entries(1, &["b"])]).unwrap().await.unwrap();
@@ -144,13 +144,13 @@ async fn with_too_few_drives_the_log_is_read_and_not_written() {
 }
 
 #[tokio::test]
-async fn another_nodes_log_is_left_alone() {
+async fn foreign_log_is_not_modified() {
     let fleet = filled(8).await;
     let mut other = Fleet::new(9, 6);
     other.disks.iter_mut().for_each(|(id, _)| id.0 += 100);
     other.disks.push(fleet.disks[0].clone());
     let before = bytes_of(&fleet.disks[0].1);
-    // The same drive under another voter's eyes.
+    // Open the same drive as a different voter.
     let drives =
         other.disks.iter().map(|(id, disk)| crate::LogDrive { id: *id, dir: "/drive".into(), files: disk.shared() });
     let stranger = crate::LogIdentity { voter: crate::VoterId(77), ..super::fleet::identity() };
@@ -165,14 +165,14 @@ async fn another_nodes_log_is_left_alone() {
 }
 
 #[tokio::test]
-async fn a_rotten_group_comes_from_another_drive() {
+async fn corrupt_group_is_read_from_another_drive() {
     let fleet = filled(10).await;
-    // Rot wherever one drive holds entries.
+    // Corrupt all entries on one drive.
     let path = Path::new("/drive/log");
     let disk = fleet.disk(1);
     for file in disk.list(path).unwrap() {
         for block in 1..24 {
-            // Past the end of what was written nothing is there to rot.
+            // This fails harmlessly beyond the written data.
             let _ = disk.flip_bit(&path.join(&file.name), block * 4096 + 130, 3);
         }
     }

@@ -1,4 +1,4 @@
-//! What a page costs: the rows that it looks at go by what it shows, however much the bucket holds.
+//! The rows read for a listing page depend on the page size, not on the bucket size.
 
 use core::ops::ControlFlow;
 use std::cell::Cell;
@@ -9,7 +9,7 @@ use cairn_state_machine::RowSource;
 use super::uploads::{id, row};
 use super::*;
 
-/// Counts the rows that are looked at.
+/// Counts the rows that are read.
 struct Counted {
     rows: MapRows,
     looked_at: Cell<usize>,
@@ -54,7 +54,7 @@ fn bucket_with(keys_per_prefix: u64) -> Counted {
     Counted { rows, looked_at: Cell::new(0) }
 }
 
-/// How many rows the first page looks at: of keys, of versions, of uploads.
+/// The rows read for the first page of keys, of versions and of uploads.
 fn first_pages(rows: &Counted, delimiter: Option<&str>, limit: usize) -> [usize; 3] {
     let (bucket, prefix) = (BUCKET, "");
     let cost = |shown: &dyn Fn() -> usize| {
@@ -79,7 +79,7 @@ fn first_pages(rows: &Counted, delimiter: Option<&str>, limit: usize) -> [usize;
 }
 
 #[test]
-fn a_page_costs_what_it_shows_and_not_what_the_bucket_holds() {
+fn page_cost_is_independent_of_bucket_size() {
     let (small, large) = (bucket_with(10), bucket_with(100));
     for (delimiter, most) in [(None, 2), (Some("/"), 5)] {
         let costs = first_pages(&small, delimiter, 50);

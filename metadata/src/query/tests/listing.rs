@@ -1,8 +1,7 @@
-//! Listing against a model that looks at every key.
+//! Compares key listings with a brute-force model.
 
 use super::*;
 
-/// What a listing shows, by looking at everything.
 fn model(keys: &BTreeMap<String, bool>, prefix: &str, delimiter: Option<&str>) -> Vec<String> {
     let mut shown: Vec<String> = Vec::new();
     for key in keys.iter().filter(|(key, marker)| key.starts_with(prefix) && !**marker).map(|(key, _)| key) {
@@ -33,7 +32,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn all_pages_together_are_what_is_there(
+    fn paged_listing_matches_model(
         keys in keys(), prefix in text(0..3), delimiter in prop::option::of(text(0..3)), limit in 1usize..9,
     ) {
         let rows = bucket_of(&keys);
@@ -51,13 +50,13 @@ proptest! {
             if start_after.is_none() {
                 break;
             }
-            prop_assert!(all.len() < expected.len(), "a next page has something");
+            prop_assert!(all.len() < expected.len(), "a continuation must lead to more entries");
         }
         prop_assert_eq!(all, expected);
     }
 
     #[test]
-    fn a_listing_starts_behind_any_key(
+    fn listing_starts_after_any_key(
         keys in keys(), prefix in text(0..3), start in text(1..5), delimiter in prop::option::of(text(1..2)),
     ) {
         let rows = bucket_of(&keys);
@@ -78,14 +77,14 @@ proptest! {
 }
 
 #[test]
-fn a_page_without_room_is_empty() {
+fn zero_limit_returns_empty_page() {
     let rows = bucket_of(&BTreeMap::from([("a".to_owned(), false)]));
     let request = ListRequest { bucket: BUCKET, prefix: "", delimiter: None, start_after: None, limit: 0 };
     assert_eq!(list(&rows, &request).unwrap(), ListPage::default());
 }
 
 #[test]
-fn a_desert_of_delete_markers_ends_the_page_and_not_the_listing() {
+fn long_run_of_delete_markers_ends_page_with_continuation() {
     let mut keys: BTreeMap<String, bool> = (0..40_000).map(|n| (format!("{n:05}"), true)).collect();
     keys.insert("00003".into(), false);
     keys.insert("z".into(), false);

@@ -1,4 +1,4 @@
-//! Places of ranges, against one that walks over every byte.
+//! Compares `locate` with a byte-by-byte model.
 
 use cairn_core::{DriveId, ExtentId, Geometry, SessionId, StripeId, StripeShape, WriteId};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
@@ -16,7 +16,7 @@ fn extent(counter: u64) -> ExtentId {
     ExtentId { write: write(counter), ordinal: 0 }
 }
 
-/// Extents of these lengths, each used from its third byte on; every third one stands in its row.
+/// Builds extents with ranges of these lengths at offset 2. Every third extent is inline.
 pub(super) fn rows_of(lengths: &[u32]) -> (MapRows, Vec<ExtentRange>) {
     let mut rows = MapRows::default();
     let shape = StripeShape { geometry: Geometry::new(2, 1).unwrap(), chunk_bytes: 1 << 20, block_bytes: 4096 };
@@ -53,7 +53,7 @@ pub(super) fn manifest_called(id: ManifestId, rows: &mut MapRows, ranges: &[Exte
     Content::Manifest(id)
 }
 
-/// For each byte of the range: which extent, which byte of it.
+/// The extent and offset of each byte in the range.
 fn bytes_of(ranges: &[ExtentRange], range: core::ops::Range<u64>) -> Vec<(u64, u64)> {
     let all = ranges.iter().flat_map(|range| {
         let bytes = range.offset..range.offset + range.length;
@@ -62,7 +62,7 @@ fn bytes_of(ranges: &[ExtentRange], range: core::ops::Range<u64>) -> Vec<(u64, u
     all.skip(range.start as usize).take((range.end - range.start) as usize).collect()
 }
 
-/// Locates a range piece by piece and compares each byte with what was walked over.
+/// Locates a range page by page and compares each byte with the model.
 pub(super) fn assert_located(
     rows: &MapRows,
     content: &Content,
@@ -107,7 +107,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
     #[test]
-    fn every_byte_has_its_place(
+    fn every_byte_is_located(
         lengths in prop::collection::vec(1u32..40, 1..40), a in 0u64..900, b in 0u64..900,
         limit in 1usize..5, per_page in 1usize..6, long: bool,
     ) {
@@ -120,7 +120,7 @@ proptest! {
 }
 
 #[test]
-fn what_is_not_as_it_should_be_is_an_error_and_never_other_bytes() {
+fn missing_or_corrupt_rows_are_errors() {
     let (mut rows, ranges) = rows_of(&[10, 10]);
     let content = Content::Ranges(ranges.clone());
     let whole = rows.clone();

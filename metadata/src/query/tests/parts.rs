@@ -1,4 +1,4 @@
-//! Objects that were uploaded in parts: which parts there are, and where their bytes are, against walks over everything.
+//! Compares part listings and locations of multipart objects with brute-force models.
 
 use cairn_state_machine::rows::manifest::{
     ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, ManifestState, PartOfObject, PartsOf,
@@ -9,8 +9,8 @@ use cairn_state_machine::rows::upload::UploadId;
 use super::locate::{assert_located, manifest_called, rows_of, write};
 use super::*;
 
-/// A part of these tests: how far its number is above the last one, the lengths of its extents, and, where it has a
-/// manifest of its own, how many extents a page of that names.
+/// A test part: the gap to the previous part number, its extent lengths, and the extents per page if it has its own
+/// manifest.
 type Shape = (u16, Vec<u32>, Option<usize>);
 
 fn shapes() -> impl Strategy<Value = Vec<Shape>> {
@@ -25,7 +25,7 @@ struct Uploaded {
     parts: Vec<ObjectPart>,
 }
 
-/// An object of such parts, so many on a page.
+/// Builds a multipart object with `per_page` parts per manifest page.
 fn uploaded(shapes: &[Shape], per_page: usize) -> Uploaded {
     let lengths: Vec<u32> = shapes.iter().flat_map(|(_, lengths, _)| lengths.clone()).collect();
     let (mut rows, ranges) = rows_of(&lengths);
@@ -37,7 +37,7 @@ fn uploaded(shapes: &[Shape], per_page: usize) -> Uploaded {
         number += step;
         let size = lengths.iter().map(|&length| u64::from(length)).sum();
         let content = match own {
-            // A manifest has at least one page, and that one extent.
+            // A manifest needs at least one extent.
             Some(per_page) if size > 0 => {
                 manifest_called(ManifestId(write(1000 + nth)), &mut rows, own_ranges, *per_page)
             }
@@ -66,14 +66,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
     #[test]
-    fn every_byte_of_every_part_has_its_place(
+    fn every_byte_of_every_part_is_located(
         shapes in shapes(), per_page in 1usize..5, a in 0u64..2000, b in 0u64..2000, limit in 1usize..5,
     ) {
         let object = uploaded(&shapes, per_page);
         let total: u64 = object.parts.iter().map(|part| part.size).sum();
         let (start, end) = (a.min(b).min(total), a.max(b).min(total));
         assert_located(&object.rows, &object.content, &object.ranges, start..end, limit)?;
-        // Exactly the parts, and one byte on each side of where they meet.
+        // Check each whole part and the bytes at its boundaries.
         for part in object.parts.iter().filter(|part| part.size > 0) {
             let (begin, end) = (part.offset, part.offset + part.size);
             for range in [begin..end, begin..begin + 1, end - 1..(end + 1).min(total)] {
@@ -84,7 +84,7 @@ proptest! {
     }
 
     #[test]
-    fn all_pages_of_parts_together_are_the_parts(
+    fn paged_parts_match_model(
         shapes in shapes(), per_page in 1usize..5, limit in 1usize..5, start in 0u16..50,
     ) {
         let object = uploaded(&shapes, per_page);
@@ -107,7 +107,7 @@ proptest! {
 }
 
 #[test]
-fn what_was_not_uploaded_in_parts_has_none() {
+fn single_put_object_has_no_parts() {
     let (mut rows, ranges) = rows_of(&[5, 6]);
     assert_eq!(parts(&rows, &Content::Ranges(ranges.clone()), 0, 9).unwrap(), None);
     let content = manifest_called(ManifestId(write(99)), &mut rows, &ranges, 1);
@@ -115,7 +115,7 @@ fn what_was_not_uploaded_in_parts_has_none() {
 }
 
 #[test]
-fn a_page_that_is_not_there_is_damage() {
+fn missing_manifest_page_is_corruption() {
     let shapes: Vec<Shape> = (0..6).map(|_| (1, vec![3, 4], Some(1))).collect();
     let mut object = uploaded(&shapes, 2);
     let Content::Manifest(id) = object.content else { unreachable!() };
@@ -126,7 +126,7 @@ fn a_page_that_is_not_there_is_damage() {
     let mut rows = whole.clone();
     rows.apply([(ManifestPageRow::key(&(ManifestId(write(1002)), 0)), None)]);
     assert!(matches!(locate(&rows, &object.content, 14..15, 99), Err(RowError::Damaged { .. })));
-    assert_eq!(locate(&rows, &object.content, 0..14, 99).unwrap().len(), 4, "what is whole is read");
+    assert_eq!(locate(&rows, &object.content, 0..14, 99).unwrap().len(), 4, "intact parts are still readable");
     let mut rows = whole;
     rows.apply([(ManifestRow::key(&id), None)]);
     assert!(matches!(parts(&rows, &object.content, 0, 99), Err(RowError::Damaged { .. })));

@@ -1,4 +1,4 @@
-//! Listing uploads and their parts against models that look at everything.
+//! Compares listings of uploads and parts with brute-force models.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ pub(super) fn id(index: u64) -> UploadId {
     UploadId(at(index))
 }
 
-/// Uploads of these keys in the bucket, and of others in the buckets on both sides.
+/// Builds these uploads, and others in the adjacent buckets.
 fn uploads_of(uploads: &BTreeSet<(String, u64)>) -> MapRows {
     let mut rows = MapRows::default();
     for (text, index) in uploads {
@@ -43,7 +43,6 @@ fn uploads() -> impl Strategy<Value = BTreeSet<(String, u64)>> {
     prop::collection::btree_set((text(1..5), 0u64..4), 0..50)
 }
 
-/// What a listing shows, by looking at everything.
 fn model<'a>(
     uploads: impl IntoIterator<Item = &'a (String, u64)>,
     prefix: &str,
@@ -78,7 +77,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1000))]
 
     #[test]
-    fn all_pages_together_are_what_is_under_way(
+    fn paged_uploads_match_model(
         uploads in uploads(), prefix in text(0..3), delimiter in prop::option::of(text(0..3)), limit in 1usize..9,
     ) {
         let rows = uploads_of(&uploads);
@@ -95,13 +94,13 @@ proptest! {
             if start_after.is_none() {
                 break;
             }
-            prop_assert!(all.len() < expected.len(), "a next page has something");
+            prop_assert!(all.len() < expected.len(), "a continuation must lead to more entries");
         }
         prop_assert_eq!(all, expected);
     }
 
     #[test]
-    fn a_listing_starts_behind_any_key_and_any_upload(
+    fn listing_starts_after_any_key_or_upload(
         uploads in uploads(), prefix in text(0..3), start in text(1..5), upload in 0u64..5,
         delimiter in prop::option::of(text(1..2)),
     ) {
@@ -128,7 +127,7 @@ proptest! {
     ) {
         let mut rows = MapRows::default();
         for upload in [id(6), id(7), id(8)] {
-            // The neighbours have other parts.
+            // The adjacent uploads have different part numbers.
             for number in numbers.iter().map(|number| if upload == id(7) { *number } else { number + 500 }) {
                 let content = Content::Ranges(vec![]);
                 let version = at(u64::from(number));
@@ -155,7 +154,7 @@ proptest! {
 }
 
 #[test]
-fn one_upload_and_one_part_are_found_by_their_whole_names() {
+fn upload_and_part_are_found_by_full_key() {
     let mut rows = uploads_of(&BTreeSet::from([("a".to_owned(), 3)]));
     assert_eq!(upload(&rows, BUCKET, &key("a"), id(3)).unwrap(), Some(row(3)));
     assert_eq!(upload(&rows, BUCKET, &key("a"), id(2)).unwrap(), None);
@@ -167,7 +166,7 @@ fn one_upload_and_one_part_are_found_by_their_whole_names() {
     assert_eq!(upload_part(&rows, id(3), 1).unwrap(), None);
     let nothing = UploadsRequest { bucket: BUCKET, prefix: "", delimiter: None, start_after: None, limit: 0 };
     assert_eq!(list_uploads(&rows, &nothing).unwrap(), UploadsPage::default());
-    // Rows that make no sense are damage, and no short list.
+    // A corrupt row is an error, not a shorter list.
     rows.apply([(PartRow::key(&(id(3), 5)), Some(vec![1, 0xFF].into()))]);
     assert!(matches!(upload_parts(&rows, id(3), 0, 9), Err(RowError::Damaged { .. })));
 }

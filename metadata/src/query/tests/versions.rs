@@ -1,4 +1,4 @@
-//! Listing versions against a model that looks at every row.
+//! Compares version listings with a brute-force model.
 
 use super::*;
 
@@ -50,7 +50,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1000))]
 
     #[test]
-    fn all_pages_together_are_every_version(
+    fn paged_versions_match_model(
         histories in histories(), prefix in text(0..3), delimiter in prop::option::of(text(0..2)), limit in 1usize..7,
     ) {
         let rows = rows_of(&histories);
@@ -66,13 +66,13 @@ proptest! {
             if start_after.is_none() {
                 break;
             }
-            prop_assert!(all.len() < expected.len(), "a next page has something");
+            prop_assert!(all.len() < expected.len(), "a continuation must lead to more entries");
         }
         prop_assert_eq!(all, expected);
     }
 
     #[test]
-    fn a_listing_starts_behind_any_version(histories in histories(), start in text(1..4), index in 1u64..1000) {
+    fn listing_starts_after_any_version(histories in histories(), start in text(1..4), index in 1u64..1000) {
         let rows = rows_of(&histories);
         let ask = |start_after| {
             let start_after = Some(start_after);
@@ -83,7 +83,7 @@ proptest! {
         };
         let page = ask(VersionStart::Key(start.clone())).unwrap();
         prop_assert_eq!(shown(&page), model(&later(&|key| key > start.as_str()), "", None));
-        // Behind a version of a key: its older ones, then everything behind the key.
+        // After a version come the key's older versions, then all greater keys.
         let page = ask(VersionStart::Version { key: start.clone(), version: at(index) }).unwrap();
         let versions = histories.get(&start).map_or(&[][..], |versions| &versions[1..]);
         let mut expected: Vec<String> =

@@ -1,4 +1,4 @@
-//! What Raft keeps survives its encoding; newer, cut-off and foreign bytes are refused.
+//! Round-trip tests for Raft's stored records, and rejection of newer, truncated and arbitrary input.
 
 use proptest::prelude::*;
 
@@ -27,11 +27,11 @@ fn mark() -> Mark {
 }
 
 #[test]
-fn a_mark_survives_bytes_and_nothing_else_is_one() {
+fn checkpoint_round_trips_and_rejects_altered_bytes() {
     let bytes = mark().to_bytes();
     assert_eq!(Mark::from_bytes(&bytes).unwrap(), mark());
     for length in 0..bytes.len() {
-        assert!(Mark::from_bytes(&bytes[..length]).is_err(), "cut to {length}");
+        assert!(Mark::from_bytes(&bytes[..length]).is_err(), "truncated to {length}");
     }
     let mut longer = bytes.to_vec();
     longer.push(0);
@@ -43,7 +43,7 @@ fn a_mark_survives_bytes_and_nothing_else_is_one() {
 }
 
 #[test]
-fn what_does_not_hold_together_is_refused() {
+fn inconsistent_records_are_rejected() {
     let mut swapped = mark();
     swapped.checkpoints.swap(0, 1);
     assert!(Mark::from_bytes(&swapped.to_bytes()).is_err());
@@ -52,7 +52,7 @@ fn what_does_not_hold_together_is_refused() {
 }
 
 #[test]
-fn bytes_are_what_they_always_were() {
+fn encoding_matches_golden_bytes() {
     let vote = KeptVote { term: 5, voted_for: 1, committed: true };
     assert_eq!(&vote.to_bytes()[..], [1, 0x83, 5, 1, 0xf5]);
     let entry = finish_entry(begin_entry(0).into(), EntryKind::Blank, Position { term: 2, index: 258 });
@@ -61,7 +61,7 @@ fn bytes_are_what_they_always_were() {
 
 proptest! {
     #[test]
-    fn an_entry_survives_bytes(term: u64, index: u64, payload: Vec<u8>, shared: bool) {
+    fn entry_round_trips(term: u64, index: u64, payload: Vec<u8>, shared: bool) {
         let mut frame = begin_entry(payload.len());
         frame.extend_from_slice(&payload);
         let frame = Bytes::from(frame);
@@ -71,12 +71,12 @@ proptest! {
         prop_assert_eq!(read_entry_head(&entry).unwrap(), (EntryKind::Batch, position));
         prop_assert_eq!(&entry[ENTRY_HEAD_BYTES..], &payload[..]);
         if let Some(holder) = holder {
-            prop_assert!(holder[..ENTRY_HEAD_BYTES].iter().all(|&byte| byte == 0), "what others hold is not touched");
+            prop_assert!(holder[..ENTRY_HEAD_BYTES].iter().all(|&byte| byte == 0), "a shared buffer must not be modified");
         }
     }
 
     #[test]
-    fn foreign_bytes_never_panic(bytes: Vec<u8>) {
+    fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
         let _ = read_entry_head(&bytes);
         let _ = Mark::from_bytes(&bytes);
         let _ = KeptMembership::from_bytes(&bytes);

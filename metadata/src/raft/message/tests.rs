@@ -1,4 +1,4 @@
-//! Messages come back as they were sent, byte for byte where entries are concerned; everything else is refused.
+//! Round-trip tests for Raft messages, and rejection of malformed ones.
 
 use openraft::EntryPayload;
 
@@ -38,7 +38,7 @@ fn request() -> AppendEntriesRequest<TypeConfig> {
 }
 
 #[test]
-fn entries_travel_as_they_are_kept() {
+fn entries_are_sent_in_stored_encoding() {
     let body = append_body(9, request());
     let (to, read) = read_append(&body).unwrap();
     assert_eq!(to, 9);
@@ -50,14 +50,14 @@ fn entries_travel_as_they_are_kept() {
     for (sent, read) in entries().into_iter().zip(read.entries) {
         let kept = frame(read).1;
         assert_eq!(frame(sent).1, kept);
-        assert!(body.as_ptr_range().contains(&kept.as_ptr()) || kept.len() != ENTRY_HEAD_BYTES + 3, "it was copied");
+        assert!(body.as_ptr_range().contains(&kept.as_ptr()) || kept.len() != ENTRY_HEAD_BYTES + 3, "the entry was copied");
     }
     let empty = AppendEntriesRequest { entries: vec![], prev_log_id: None, ..request() };
     assert!(read_append(&append_body(9, empty)).unwrap().1.entries.is_empty());
 }
 
 #[test]
-fn entries_that_do_not_follow_or_make_no_sense_are_refused() {
+fn nonconsecutive_or_malformed_entries_are_rejected() {
     let gap = AppendEntriesRequest { prev_log_id: Some(at(2, 3).into()), ..request() };
     assert!(read_append(&append_body(9, gap)).is_err());
     let none = AppendEntriesRequest { prev_log_id: None, ..request() };
@@ -69,7 +69,7 @@ fn entries_that_do_not_follow_or_make_no_sense_are_refused() {
     let mut longer = body.to_vec();
     longer.push(0);
     assert!(read_append(&longer.into()).is_err());
-    // A flipped bit is refused, or says something else; it never brings the node down.
+    // A flipped bit may be rejected or decode to another message, but must never panic.
     for bit in 0..body.len() * 8 {
         let mut flipped = body.to_vec();
         flipped[bit / 8] ^= 1 << (bit % 8);
@@ -78,7 +78,7 @@ fn entries_that_do_not_follow_or_make_no_sense_are_refused() {
 }
 
 #[test]
-fn small_messages_come_back() {
+fn vote_transfer_and_reply_messages_round_trip() {
     let votes = [Vote::new(4, 2), Vote::new_committed(4, 2)];
     for vote in votes {
         let mut ask = VoteRequest::new(vote, Some(at(3, 8).into()));

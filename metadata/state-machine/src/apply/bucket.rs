@@ -1,9 +1,9 @@
-//! Buckets: made, emptied, removed; and whether they keep versions.
+//! Bucket creation, deletion, versioning and Object Lock.
 //!
 //! ```text
-//! Off --> Enabled <--> Suspended        (never back to Off: versions may exist from then on)
+//! Off --> Enabled <--> Suspended        (never back to Off, because old versions may exist)
 //!            |
-//!            +--> locked: Enabled for ever
+//!            +--> Object Lock: permanently Enabled
 //! ```
 
 use cairn_core::{BucketId, BucketName};
@@ -30,7 +30,7 @@ pub(crate) fn create<S: RowSource + ?Sized>(
     acl: Option<&Acl>,
 ) -> Result<Outcome, Stop> {
     if owner.is_empty() || owner.len() > ACCESS_KEY_ID_BYTES_MAX {
-        return Err(malformed("the owner's access key is empty or too long"));
+        return Err(malformed("the owner id is empty or too long"));
     }
     if let Some(taken) = rows.get::<BucketNameRow>(name)? {
         let owner = rows.must::<BucketRow>(&taken.id)?.owner.clone();
@@ -60,8 +60,8 @@ pub(crate) fn create<S: RowSource + ?Sized>(
     Ok(Outcome::BucketCreated(id))
 }
 
-/// The ledger says whether the bucket is empty. To look would be to walk over the tombstones of everything that it ever
-/// held; that the ledger is right is invariant 11.
+/// Deletes an empty bucket. Emptiness is read from the ledger (invariant 11), because a scan would visit the tombstones
+/// of every deleted object.
 pub(crate) fn delete<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -89,7 +89,7 @@ pub(crate) fn set_versioning<S: RowSource + ?Sized>(
 ) -> Result<Outcome, Stop> {
     let row = rows.get::<BucketRow>(&id)?.ok_or(Refusal::NoSuchBucket)?;
     if versioning == Versioning::Off && row.versioning != Versioning::Off {
-        return Err(malformed("versions cannot be switched off again, only suspended"));
+        return Err(malformed("versioning can be suspended but not turned off"));
     }
     if row.lock.is_some() && versioning != Versioning::Enabled {
         return Err(Refusal::VersioningRequired.into());
@@ -98,7 +98,7 @@ pub(crate) fn set_versioning<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-/// Lets versions be locked. Where they were not kept, one could be replaced whatever locks it: so they must be.
+/// Enables Object Lock. Versioning must be enabled, or an overwrite could replace a locked version.
 pub(crate) fn lock<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     id: BucketId,
@@ -115,7 +115,7 @@ pub(crate) fn lock<S: RowSource + ?Sized>(
 
 fn judge_lock(lock: Option<BucketLock>) -> Result<(), Stop> {
     match lock.and_then(|lock| lock.default) {
-        Some(default) if default.days().is_none() => Err(malformed("a retention of no days, or of too many")),
+        Some(default) if default.days().is_none() => Err(malformed("the default retention period is zero or too long")),
         _ => Ok(()),
     }
 }

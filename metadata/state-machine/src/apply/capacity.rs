@@ -1,5 +1,6 @@
-//! Admission while metadata drives are full. Every node stores all rows, so while one node reports that it is full,
-//! operations that add rows are refused for the whole cluster. Deletes, garbage collection, repair and membership go on.
+//! Admission control while metadata drives are full. Every node stores all rows, so while one node reports that it is
+//! full, operations that add rows are rejected for the whole cluster. Deletes, garbage collection, repair and
+//! membership changes continue.
 
 use cairn_core::NodeId;
 
@@ -39,10 +40,10 @@ pub(crate) fn set_full<S: RowSource + ?Sized>(
     rows.put(&(), ClusterRow { full: (!nodes.is_empty()).then_some(nodes), ..(*cluster).clone() })
 }
 
-/// Refuses an operation that adds rows or makes them longer. Called only while a node is full.
+/// Rejects an operation that adds or enlarges rows. Called only while a node is full.
 ///
-/// Stripes are not refused: repair needs them, and one that receives no extent is dropped when it is settled. Neither are
-/// retention, legal holds and a new secret for a key: they protect data, and add a few bytes to an existing row at most.
+/// Stripes are allowed: repair needs them, and one that receives no extent is dropped when it is finalized. So are
+/// retention, legal holds and a new secret for a key: they protect data and add at most a few bytes to an existing row.
 pub(crate) fn admit<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, operation: &Operation) -> Result<(), Stop> {
     let adds = match operation {
         Operation::PutAccessKey { id, root: false, .. } => rows.get::<AccessKeyRow>(id)?.is_none(),
@@ -62,7 +63,7 @@ pub(crate) fn admit<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, operat
     if adds { Err(Refusal::InsufficientCapacity.into()) } else { Ok(()) }
 }
 
-/// Refuses a new delete marker while a node is full.
+/// Rejects a new delete marker while a node is full.
 pub(crate) fn admit_marker<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<(), Stop> {
     match rows.must::<ClusterRow>(&())?.full_nodes() {
         [] => Ok(()),

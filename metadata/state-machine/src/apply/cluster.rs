@@ -1,4 +1,4 @@
-//! Forming the cluster, and who may sign requests.
+//! Cluster bootstrap, state machine upgrades and access keys.
 
 use minicbor::bytes::ByteVec;
 
@@ -20,16 +20,16 @@ pub(crate) fn form<S: RowSource + ?Sized>(
     operation: &Operation,
 ) -> Result<Outcome, Stop> {
     let Operation::Form { cluster, node, zone, drives, standard, access_key, sealed_secret, voter } = operation else {
-        unreachable!("only a Form comes here");
+        unreachable!("dispatched only for Bootstrap");
     };
     if rows.get::<ClusterRow>(&())?.is_some() {
         return Err(Refusal::AlreadyFormed.into());
     }
     if drives.is_empty() {
-        return Err(malformed("a cluster has a drive"));
+        return Err(malformed("a cluster needs at least one drive"));
     }
     if zone.len() > topology::NAME_BYTES_MAX {
-        return Err(malformed("the zone's name is too long"));
+        return Err(malformed("the zone name is too long"));
     }
     let row =
         ClusterRow { id: *cluster, function: context.function, formed: context.time, buckets_made: 0, full: None };
@@ -44,15 +44,15 @@ pub(crate) fn form<S: RowSource + ?Sized>(
     put_access_key(rows, context, access_key, sealed_secret, true)
 }
 
-/// From the next entry on, entries are proposed for this version. Whoever proposes it has asked all members whether they know it;
-/// one that does not stops at this very entry, which is of the version that it raises to.
+/// Sets the version of all later entries. The proposer has checked that every member supports it. A member that does
+/// not stops at this entry, which already has the new version.
 pub(crate) fn raise_function<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
     to: u8,
 ) -> Result<Outcome, Stop> {
     if to > context.function {
-        return Err(malformed("an entry raises to no later version than its own"));
+        return Err(malformed("the target version is newer than the entry's version"));
     }
     let row = (*rows.must::<ClusterRow>(&())?).clone();
     if row.function < to {
@@ -69,10 +69,10 @@ pub(crate) fn put_access_key<S: RowSource + ?Sized>(
     root: bool,
 ) -> Result<Outcome, Stop> {
     if id.is_empty() || id.len() > ACCESS_KEY_ID_BYTES_MAX {
-        return Err(malformed("the access key's id is empty or too long"));
+        return Err(malformed("the access key id is empty or too long"));
     }
     if sealed_secret.is_empty() || sealed_secret.len() > SEALED_SECRET_BYTES_MAX {
-        return Err(malformed("the sealed secret is empty or too long"));
+        return Err(malformed("the encrypted secret is empty or too long"));
     }
     let id = id.to_owned();
     let before = rows.get::<AccessKeyRow>(&id)?;
@@ -91,10 +91,10 @@ pub(crate) fn remove_access_key<S: RowSource + ?Sized>(
     let id = id.to_owned();
     let row = rows.get::<AccessKeyRow>(&id)?.ok_or_else(|| unknown("access key"))?;
     if row.root {
-        // So many keys that they cannot all be looked at refuse the removal as too large; nothing is guessed.
+        // If there are too many keys to read them all, the operation is rejected as too large.
         let all = rows.first::<AccessKeyRow>(&[Table::AccessKey as u8], OPERATION_ROWS_MAX)?;
         if all.iter().filter(|(_, row)| row.root).count() < 2 {
-            return Err(malformed("it is the last access key that may do everything"));
+            return Err(malformed("the last root access key cannot be removed"));
         }
     }
     rows.remove::<AccessKeyRow>(&id)?;

@@ -1,10 +1,10 @@
-//! Conditions: judged here, on the rows as they are at this place of the log, which makes them atomic.
+//! Evaluates the preconditions of conditional requests. Doing so in log order makes them atomic with the write.
 
 use crate::operation::{Conditions, EtagCondition};
 use crate::outcome::Refusal;
 use crate::rows::object::{Etag, ObjectRow};
 
-/// Whether what must hold does. `row` is the version that is meant; a delete marker counts as nothing there.
+/// Checks `conditions` against the selected version. A delete marker counts as absent.
 pub(crate) fn judge(conditions: &Conditions, row: Option<&ObjectRow>) -> Result<(), Refusal> {
     if conditions.is_empty() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! What is configured for a bucket. What it means is decided by whoever reads it.
+//! Stores bucket configurations. Their readers interpret them.
 
 use cairn_core::BucketId;
 
@@ -22,25 +22,25 @@ pub(crate) fn put<S: RowSource + ?Sized>(
 ) -> Result<Outcome, Stop> {
     rows.get::<BucketRow>(&bucket)?.ok_or(Refusal::NoSuchBucket)?;
     match config {
-        BucketConfig::Acl(acl) if !acl.is_bounded() => return Err(malformed("a longer list than a bucket has")),
+        BucketConfig::Acl(acl) if !acl.is_bounded() => return Err(malformed("the bucket ACL is too large")),
         BucketConfig::Cors(rules) if rules.len() > CORS_RULES_MAX => {
-            return Err(malformed("more rules than a bucket has"));
+            return Err(malformed("too many CORS rules"));
         }
         BucketConfig::Lifecycle(rules) if rules.len() > LIFECYCLE_RULES_MAX => {
-            return Err(malformed("more rules than a bucket has"));
+            return Err(malformed("too many lifecycle rules"));
         }
         BucketConfig::Website(website) if website.rules.len() > ROUTING_RULES_MAX => {
-            return Err(malformed("more rules than a website has"));
+            return Err(malformed("too many website routing rules"));
         }
         BucketConfig::Encryption(encryption) if !encryption.is_sound() => {
-            return Err(malformed("no encryption that a bucket has by itself"));
+            return Err(malformed("invalid default encryption"));
         }
         BucketConfig::Profile(chosen) => profile::judge_bucket(rows, bucket, *chosen)?,
         _ => {}
     }
     let row = BucketConfigRow { config: config.clone() };
     if row.weight() > CONFIG_BYTES_MAX {
-        return Err(malformed("a longer configuration than a bucket has"));
+        return Err(malformed("the bucket configuration is too large"));
     }
     let key = (bucket, config.kind());
     if rows.get::<BucketConfigRow>(&key)?.is_none_or(|before| before.config != *config) {
@@ -77,7 +77,7 @@ fn record_change<S: RowSource + ?Sized>(
     rows.put(&bucket, BucketRow { access_changed: Some(context.index), ..(*row).clone() })
 }
 
-/// The bucket goes, and all that was configured for it.
+/// Removes all configurations of a bucket that is being deleted.
 pub(crate) fn remove_all<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,

@@ -1,4 +1,4 @@
-//! What a version or a part consists of: taken over from a write, shared with what has it already, released.
+//! Reference counting for the content of versions and parts.
 
 use cairn_core::units::VERSION_RANGES_MAX;
 use cairn_core::{BucketId, ObjectKey, SessionId, VersionId};
@@ -15,12 +15,14 @@ use crate::rows::profile::ProfileId;
 use crate::rows::upload::UploadId;
 use crate::source::RowSource;
 
-/// The most bytes of extents that stand in their rows and that one version or part names: it is released by one
-/// operation, which may have to write all of them again.
+/// The maximum inline bytes of one version or part. Releasing it is a single operation, which may have to rewrite all
+/// of those rows.
 const HERE_TOTAL_MAX: u64 = HERE_BYTES_MAX as u64;
 
-/// Takes over what a write brings. Returns its bytes too. A manifest must name parts of the upload `of`, or extents where
-/// there is none: parts inside parts would have no bottom.
+/// Takes references to the content of a write, and returns the content and its size.
+///
+/// A manifest must list the parts of `upload` if that is given, and extents otherwise. This prevents unbounded nesting
+/// of parts.
 pub(crate) fn take_over<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -33,11 +35,11 @@ pub(crate) fn take_over<S: RowSource + ?Sized>(
     match content {
         NewContent::Extents(extents) => {
             if extents.len() > VERSION_RANGES_MAX {
-                return Err(malformed("more extents than a version's row names"));
+                return Err(malformed("too many extents for a version row"));
             }
             let here = extents.iter().filter(|extent| matches!(extent.place, NewPlace::Here(_)));
             if here.map(|extent| u64::from(extent.length)).sum::<u64>() > HERE_TOTAL_MAX {
-                return Err(malformed("more bytes here than one version may have"));
+                return Err(malformed("too much inline data for one version"));
             }
             let (ranges, bytes) = extent::add(rows, context, extents, profile, Some(owner))?;
             Ok((Content::Ranges(ranges), bytes))
@@ -60,7 +62,7 @@ pub(crate) fn take_over<S: RowSource + ?Sized>(
     }
 }
 
-/// What a version consists of, and how many bytes it has.
+/// The content and size of the source version of a copy.
 pub(crate) fn source<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     bucket: BucketId,
@@ -72,15 +74,15 @@ pub(crate) fn source<S: RowSource + ?Sized>(
     Ok((content.clone(), attributes.size))
 }
 
-/// The range, if it lies inside so many bytes.
+/// Validates that the range is non-empty and ends within `bytes`.
 pub(crate) fn inside(range: ByteRange, bytes: u64) -> Result<core::ops::Range<u64>, Stop> {
     match range.from.checked_add(range.length) {
         Some(end) if range.length > 0 && end <= bytes => Ok(range.from..end),
-        _ => Err(malformed("the range is empty or lies outside its source")),
+        _ => Err(malformed("the range is empty or outside the source")),
     }
 }
 
-/// Something more refers to this.
+/// Adds a reference to the content.
 pub(crate) fn share<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, content: &Content) -> Result<(), Stop> {
     match content {
         Content::Ranges(ranges) => extent::share(rows, ranges),
@@ -88,7 +90,7 @@ pub(crate) fn share<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, conten
     }
 }
 
-/// Releases as much of this as the operation has room for. Returns what is left, if something is.
+/// Releases as much of the content as the operation's budget allows, and returns the remainder, if any.
 pub(crate) fn release_some<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -105,7 +107,7 @@ pub(crate) fn release_some<S: RowSource + ?Sized>(
     }
 }
 
-/// How many bytes are left of something that had `bytes`, when this is left of its content.
+/// The size of a remainder from [`release_some`], given the original size.
 pub(crate) fn bytes_left(content: &Content, bytes: u64) -> u64 {
     match content {
         Content::Ranges(ranges) => ranges.iter().map(|range| u64::from(range.length)).sum(),
@@ -113,7 +115,7 @@ pub(crate) fn bytes_left(content: &Content, bytes: u64) -> u64 {
     }
 }
 
-/// What referred to this is gone.
+/// Releases one reference to all of the content.
 pub(crate) fn release<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,

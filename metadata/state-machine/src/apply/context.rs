@@ -1,4 +1,4 @@
-//! What an operation knows beside the rows: where in the log it stands, and what came before it in its proposal.
+//! The context of the current operation: its position in the log and the results of earlier operations in its proposal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,11 +11,11 @@ use crate::outcome::Refusal;
 use crate::rows::bucket::made_by;
 use crate::rows::manifest::ManifestId;
 
-/// What became of a stripe inside its proposal.
+/// The state of a stripe within the proposal that creates it.
 ///
 /// ```text
-/// MakeStripe --> open --(extents are put into it)--> SettleStripe --> settled
-///        \-----> refused: whatever builds on it is refused as Depends
+/// CreateStripe --> Open --(extents are added)--> FinalizeStripe --> Finalized
+///          \-----> Rejected: operations that use it get DependencyRejected
 /// ```
 #[derive(Debug, Clone, Copy)]
 enum Fate {
@@ -24,27 +24,22 @@ enum Fate {
     Settled,
 }
 
-/// The place of the running operation.
 pub(crate) struct Context<'a> {
-    /// The entry's index.
     pub(crate) index: LogIndex,
-    /// The version of the function that the entry is for.
     pub(crate) function: u8,
-    /// The entry's time, for people.
+    /// The entry's wall clock time, used for timestamps.
     pub(crate) time: WallTime,
-    /// What the time is at least: what is locked until a time ends by this one.
+    /// A lower bound of the time, by which object locks expire.
     pub(crate) sure_time: WallTime,
-    /// Whose request it is.
     pub(crate) session: Option<SessionId>,
-    /// The proposal that it is part of.
     pub(crate) proposal: &'a Proposal,
-    /// Which operation of the entry the proposal's first one is.
+    /// The ordinal of the proposal's first operation within the entry.
     first_ordinal: usize,
-    /// Which operation of the proposal is running.
+    /// The position of the current operation within the proposal.
     pub(crate) position: usize,
     stripes: BTreeMap<StripeId, Fate>,
     refused_manifests: BTreeSet<ManifestId>,
-    /// Whether all stripes of the proposal have been judged, and whether one of them failed.
+    /// Whether all stripes of the proposal are valid; `None` until they have been checked.
     pub(crate) stripes_judged: Option<bool>,
 }
 
@@ -66,65 +61,63 @@ impl<'a> Context<'a> {
     }
 
     fn ordinal(&self) -> u16 {
-        u16::try_from(self.first_ordinal + self.position).expect("longer entries are refused before they are applied")
+        u16::try_from(self.first_ordinal + self.position).expect("proposals beyond the entry limit are rejected earlier")
     }
 
-    /// The version that this operation makes, should it make one.
+    /// The id of a version created by this operation.
     pub(crate) fn version(&self) -> VersionId {
         VersionId { index: self.index, ordinal: self.ordinal() }
     }
 
-    /// The bucket that this operation makes, should it make one.
+    /// The id of a bucket created by this operation.
     pub(crate) fn bucket(&self) -> BucketId {
         made_by(self.index, self.ordinal())
     }
 
-    /// A stripe was made, and takes extents until it is settled.
+    /// Records a new stripe, which accepts extents until it is finalized.
     pub(crate) fn open(&mut self, stripe: StripeId, shape: StripeShape) {
         self.stripes.insert(stripe, Fate::Open(shape));
     }
 
-    /// The shape of a stripe that an earlier operation of this proposal made and that takes extents.
+    /// The shape of a stripe that this proposal created and has not finalized.
     pub(crate) fn open_stripe(&self, stripe: StripeId) -> Result<StripeShape, Stop> {
         match self.stripes.get(&stripe) {
             Some(Fate::Open(shape)) => Ok(*shape),
             Some(Fate::Refused) => Err(Refusal::Depends.into()),
-            Some(Fate::Settled) => Err(malformed("the stripe is settled already")),
-            None => Err(malformed("no operation before this one made the stripe")),
+            Some(Fate::Settled) => Err(malformed("the stripe is already finalized")),
+            None => Err(malformed("the stripe was not created earlier in this proposal")),
         }
     }
 
-    /// Whether a stripe waits for its `SettleStripe`: until then it may be without living extents.
+    /// An open stripe is kept even while it has no live extent.
     pub(crate) fn is_open(&self, stripe: StripeId) -> bool {
         matches!(self.stripes.get(&stripe), Some(Fate::Open(_)))
     }
 
-    /// Refuses what builds on a page that was refused in this proposal.
+    /// Rejects the operation if a page of the manifest was rejected earlier in this proposal.
     pub(crate) fn manifest_stands(&self, manifest: ManifestId) -> Result<(), Stop> {
         if self.refused_manifests.contains(&manifest) { Err(Refusal::Depends.into()) } else { Ok(()) }
     }
 
-    /// Whether a `SettleStripe` follows the running operation.
+    /// Whether a later operation of the proposal finalizes the stripe.
     pub(crate) fn settles_later(&self, stripe: StripeId) -> bool {
-        // Packed writes settle at the very end, so the search from there is short.
+        // Packed writes finalize at the end of the proposal, so search backward.
         let later = &self.proposal.operations[self.position + 1..];
         later.iter().rev().any(|operation| matches!(operation, Operation::SettleStripe { id } if *id == stripe))
     }
 
-    /// The running operation has its effects.
     pub(crate) fn succeeded(&mut self, operation: &Operation) {
         if let Operation::SettleStripe { id } = operation {
             self.stripes.insert(*id, Fate::Settled);
         }
     }
 
-    /// The running operation has none.
     pub(crate) fn refused(&mut self, operation: &Operation) {
         match operation {
-            // A second attempt to make a stripe that is open already changes nothing about the first.
+            // A duplicate `CreateStripe` must not affect the open stripe.
             Operation::MakeStripe { id, .. } => {
                 self.stripes.entry(*id).or_insert(Fate::Refused);
-                // If the first stripe is refused, none is made, so that the same proposal can be repeated.
+                // If the first stripe is rejected, none is created, so that the same proposal can be retried.
                 self.stripes_judged.get_or_insert(false);
             }
             Operation::AddManifestPage { manifest, .. }

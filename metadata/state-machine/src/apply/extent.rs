@@ -1,4 +1,4 @@
-//! Extents: they come with a write, are shared by counting, move between places, and die with their last reference.
+//! Creation, reference counting and relocation of extents.
 
 use std::rc::Rc;
 
@@ -19,19 +19,19 @@ use crate::rows::object::ExtentRange;
 use crate::rows::profile::ProfileId;
 use crate::source::RowSource;
 
-/// The rows that one range may touch when it is released: its extent, its stripe with what lives there, and for each
-/// position garbage, ledger, and spent write with its session.
+/// The most rows that releasing one range can touch: the extent, the stripe and its live counters, and for each
+/// position a garbage row, a ledger, a spent write and its session.
 const RELEASE_ROWS_MAX: usize = 3 + 4 * POSITIONS_MAX + 2;
 
-/// The bytes that one range may read and write when it is released. Bytes that stand in the extent's row are read, and
-/// written again where something else still refers to them.
+/// The most bytes that releasing one range can touch. An inline extent is read, and rewritten if it is still
+/// referenced.
 const RELEASE_BYTES_MAX: usize = 2 * HERE_BYTES_MAX as usize + RELEASE_ROWS_MAX * 192;
 
-/// Rows that whoever releases in steps needs for itself: what names the ranges, and where it stands.
+/// Rows reserved for the caller of an incremental release: the row that lists the ranges, and its progress.
 const SPARE_ROWS: usize = 8;
 
-/// Takes over the extents of a write, each with one reference. Returns the ranges that name them, and their bytes. Without
-/// an owner none may stand here.
+/// Creates the extents of a write with one reference each, and returns their ranges and total size. Inline extents
+/// require an `owner`.
 pub(crate) fn add<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -48,7 +48,7 @@ pub(crate) fn add<S: RowSource + ?Sized>(
         let place = match &new.place {
             NewPlace::Here(here) => {
                 if here.len() != new.length as usize || new.length > HERE_BYTES_MAX {
-                    return Err(malformed("the bytes here are not as many as said, or too many"));
+                    return Err(malformed("the inline data has the wrong length or is too long"));
                 }
                 ExtentPlace::Here { bytes: here.clone(), hash: *blake3::hash(here).as_bytes() }
             }
@@ -61,12 +61,12 @@ pub(crate) fn add<S: RowSource + ?Sized>(
         judge_write(rows, new.id.write)?;
         let key = ExtentRow::key(&new.id);
         if rows.get_at::<ExtentRow>(&key)?.is_some() {
-            return Err(malformed("the extent exists"));
+            return Err(malformed("the extent already exists"));
         }
         match (&place, owner) {
             (ExtentPlace::Stripe { stripe, .. }, _) => stripe::gain(rows, *stripe, new.length)?,
             (ExtentPlace::Here { .. }, Some(owner)) => here::add(rows, new.id, new.length, owner)?,
-            (ExtentPlace::Here { .. }, None) => return Err(malformed("a manifest's extents lie in stripes")),
+            (ExtentPlace::Here { .. }, None) => return Err(malformed("a manifest page cannot add inline extents")),
         }
         rows.put_at(&key, ExtentRow { place, length: new.length, references: 1, profile })?;
         ranges.push(ExtentRange { extent: new.id, offset: 0, length: new.length });
@@ -78,11 +78,11 @@ pub(crate) fn add<S: RowSource + ?Sized>(
 fn inside(shape: StripeShape, offset: u64, length: u32) -> Result<(), Stop> {
     match offset.checked_add(u64::from(length)) {
         Some(end) if end <= shape.data_bytes() => Ok(()),
-        _ => Err(malformed("the extent lies outside its stripe")),
+        _ => Err(malformed("the extent is outside its stripe")),
     }
 }
 
-/// One range more names each of these extents.
+/// Adds one reference per range.
 pub(crate) fn share<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, ranges: &[ExtentRange]) -> Result<(), Stop> {
     for range in ranges {
         let row = rows.must::<ExtentRow>(&range.extent)?;
@@ -92,7 +92,7 @@ pub(crate) fn share<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, ranges
     Ok(())
 }
 
-/// How many bytes stand in the rows of these extents. Each change of a reference writes them again.
+/// The total size of the inline extents in `ranges`. Each change of a reference count rewrites these bytes.
 pub(crate) fn bytes_here<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     ranges: &[ExtentRange],
@@ -107,12 +107,12 @@ pub(crate) fn bytes_here<S: RowSource + ?Sized>(
     Ok(bytes)
 }
 
-/// Whether this operation may release one thing more and keep so many bytes for itself.
+/// Whether the operation's budget allows one more release, with `spare_bytes` left over.
 pub(crate) fn may_release<S: RowSource + ?Sized>(rows: &Transaction<'_, S>, spare_bytes: usize) -> bool {
     rows.has_room(RELEASE_ROWS_MAX + SPARE_ROWS, RELEASE_BYTES_MAX + spare_bytes)
 }
 
-/// Releases as many of these ranges as the operation has room for. Returns how many.
+/// Releases as many ranges as the operation's budget allows, and returns their number.
 pub(crate) fn release_some<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -127,7 +127,7 @@ pub(crate) fn release_some<S: RowSource + ?Sized>(
     Ok(done)
 }
 
-/// A range that named an extent is gone. With the last one the extent dies, and its stripe loses it.
+/// Drops one reference. The last one deletes the extent and removes it from its stripe.
 pub(crate) fn release<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -145,7 +145,7 @@ pub(crate) fn release<S: RowSource + ?Sized>(
     }
 }
 
-/// What a rewrite commits. The extent keeps its name, so nothing that refers to it changes.
+/// Commits a rewrite. The extent keeps its id, so the rows that reference it do not change.
 pub(crate) fn move_to<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -164,7 +164,7 @@ pub(crate) fn move_to<S: RowSource + ?Sized>(
         return Err(Refusal::Changed.into());
     }
     if now == Some(to) {
-        return Err(malformed("the extent is there already"));
+        return Err(malformed("the extent is already in the target stripe"));
     }
     inside(shape, offset, row.length)?;
     stripe::gain(rows, to, row.length)?;

@@ -1,16 +1,15 @@
-//! Garbage: the one road to deletion (invariant 7).
+//! Garbage collection: the only path by which a chunk is deleted (invariant 7).
 //!
 //! ```text
-//! named by a stripe --the last reference goes, or the position moves--> garbage row, keyed by the index of that
-//! orphan on a drive --Condemn, unless it is quarantined----------------> garbage row, keyed by the index of that
+//! chunk of a stripe --stripe dropped, or position moved--> garbage row, keyed by that log index
+//! orphan chunk      --Condemn, unless quarantined--------> garbage row, keyed by that log index
 //!
-//! garbage row --due: every session reads from its index on, and a majority of voters have it in a run-->
-//!   a drive deletes the chunk (a lost drive has nothing to delete) --Collected--> gone
+//! garbage row --due--> the drive deletes the chunk (skipped if the drive is lost) --GarbageCollected--> row removed
 //! ```
 //!
-//! A view at an index sees everything up to it, so a session that reads from the garbage's own index on cannot reach the
-//! chunk any more. The run matters because a voter that falls back to its last run and loses its log must not find a
-//! stripe there whose chunks were deleted on the strength of what came later.
+//! Garbage is due when its index has been reached by every session's read watermark and by the checkpoints of a
+//! majority of voters. The first condition means that no view can still reference the chunk. The second protects a
+//! voter that loses its log and falls back to its checkpoint, which must not reference deleted chunks.
 
 use core::ops::ControlFlow;
 
@@ -30,7 +29,7 @@ use crate::rows::stripe::StripeRow;
 use crate::rows::topology::{DriveLedgerRow, DriveRow, NodeRow, VoterRow};
 use crate::source::{RowError, RowSource};
 
-/// A chunk that a stripe named becomes garbage, and the ledger moves it from one column to the other.
+/// Turns a referenced chunk into garbage and updates the drive's ledger.
 pub(crate) fn bury<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -48,7 +47,7 @@ pub(crate) fn bury<S: RowSource + ?Sized>(
     spend(rows, chunk.write)
 }
 
-/// A write whose chunks are garbage is used up: should its session still be able to commit it, it is told that it is not.
+/// Prevents a write whose chunks are garbage from being committed again by its session.
 pub(crate) fn spend<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write: WriteId) -> Result<(), Stop> {
     if could_commit(rows, write)? { rows.put(&write, SpentWriteRow {}) } else { Ok(()) }
 }
@@ -72,7 +71,7 @@ pub(crate) fn condemn<S: RowSource + ?Sized>(
     quarantine::check(rows, chunk.write)?;
     let key = GarbageKey { index: context.index, chunk };
     if rows.get::<GarbageRow>(&key)?.is_none() {
-        // The ledger never counted the orphan's bytes, so they are not taken off it when it is collected either.
+        // The ledger never counted the orphan's bytes, so collection must not subtract any.
         rows.put(&key, GarbageRow { drive, bytes: 0 })?;
         change_ledger(rows, drive, |ledger| ledger.garbage_chunks += 1)?;
     }
@@ -88,7 +87,7 @@ pub(crate) fn collected<S: RowSource + ?Sized>(
         if key.index >= until {
             return Err(Refusal::NotDue { until: key.index }.into());
         }
-        // A row that is gone was collected before: two collectors, or one that was interrupted.
+        // Already collected, by a concurrent or interrupted collector.
         let Some(row) = rows.get::<GarbageRow>(key)? else { continue };
         rows.remove::<GarbageRow>(key)?;
         change_ledger(rows, row.drive, |ledger: &mut DriveLedgerRow| {
@@ -100,10 +99,10 @@ pub(crate) fn collected<S: RowSource + ?Sized>(
 }
 
 fn take(count: &mut u64, by: u64) {
-    *count = count.checked_sub(by).expect("invariant 11: a ledger counts everything that is taken off it");
+    *count = count.checked_sub(by).expect("invariant 11: ledger counter underflow");
 }
 
-/// Garbage below this index is due: judged from rows alone, so that every voter says the same.
+/// Garbage below this index is due. It is computed from rows alone, so all replicas agree.
 pub fn due_until(rows: &(impl RowSource + ?Sized)) -> Result<LogIndex, RowError> {
     let mut due = Due::default();
     SessionRow::scan(rows, &[Table::Session as u8], |_, row| {
@@ -121,7 +120,7 @@ pub fn due_until(rows: &(impl RowSource + ?Sized)) -> Result<LogIndex, RowError>
     Ok(due.until())
 }
 
-/// [`due_until`] as the operations of an entry see it.
+/// [`due_until`], including the changes of the current entry.
 fn due_inside<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<LogIndex, Stop> {
     let mut due = Due::default();
     for (_, row) in rows.all::<SessionRow>(&[Table::Session as u8])? {
@@ -136,7 +135,7 @@ fn due_inside<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<Lo
     Ok(due.until())
 }
 
-/// What decides when garbage is due.
+/// The inputs of [`due_until`].
 #[derive(Debug, Default)]
 struct Due {
     reads_from: Option<LogIndex>,
@@ -155,7 +154,7 @@ impl Due {
     /// The first index that is not due.
     fn until(mut self) -> LogIndex {
         self.runs.sort_unstable();
-        // The middle one, rounded down: it and all above it are a majority.
+        // The lower median is the highest index that a majority has reached.
         let Some(majority) = self.runs.len().checked_sub(1).map(|last| self.runs[last / 2]) else {
             return LogIndex(0);
         };

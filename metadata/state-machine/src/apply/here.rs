@@ -1,4 +1,4 @@
-//! Bytes that stand in the metadata: found, and counted.
+//! Maintains the index and the totals of inline extents.
 
 use cairn_core::{BucketId, ExtentId, ObjectKey, VersionId};
 
@@ -6,20 +6,17 @@ use crate::apply::transaction::{Stop, Transaction};
 use crate::rows::here::{HereLedgerRow, HereRow};
 use crate::source::RowSource;
 
-/// The object that brings an extent.
+/// The object that creates an extent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Owner<'k> {
-    /// The bucket.
     pub(crate) bucket: BucketId,
-    /// The key.
     pub(crate) key: &'k ObjectKey,
-    /// The version that comes with it; none for a part of an upload.
+    /// `None` for a part of a multipart upload.
     pub(crate) version: Option<VersionId>,
-    /// The part that it comes as.
     pub(crate) part: Option<u16>,
 }
 
-/// An extent's bytes stand here from now on.
+/// Records a new inline extent.
 pub(crate) fn add<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     extent: ExtentId,
@@ -32,13 +29,13 @@ pub(crate) fn add<S: RowSource + ?Sized>(
     rows.put(&(), HereLedgerRow { extents: ledger.extents + 1, bytes: ledger.bytes + u64::from(length) })
 }
 
-/// They do no more: the extent has died, or its bytes lie in a stripe.
+/// Removes an inline extent that was freed or moved into a stripe.
 pub(crate) fn remove<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     extent: ExtentId,
     length: u32,
 ) -> Result<(), Stop> {
-    let less = "invariant 11: the ledger counts every extent that stands here";
+    let less = "invariant 11: the ledger counts every inline extent";
     let ledger = *rows.must::<HereLedgerRow>(&())?;
     let extents = ledger.extents.checked_sub(1).expect(less);
     let bytes = ledger.bytes.checked_sub(u64::from(length)).expect(less);

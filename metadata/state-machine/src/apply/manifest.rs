@@ -1,11 +1,13 @@
-//! Manifests: filled page by page while a stream runs, counted by versions, taken apart page by page.
+//! Building, reference counting and retirement of manifests.
 //!
 //! ```text
-//! (absent) --first page--> Pending(session) --PutObject, PutPart, CompleteUpload--> Referenced(1) <--> Referenced(n)
-//!                                     |                                |
-//!                                     | AbandonManifest                | the last one that refers to it goes
-//!                                     v                                v
-//!                                  Retiring --RetirePage, in bounded steps--> (absent)
+//! (absent) --first page--> Pending(session) --PutObject, PutPart, CompleteUpload--> Referenced(n)
+//!                                     |                                                 |
+//!                                     | AbandonManifest                                 | last reference released
+//!                                     v                                                 |
+//!                                  Retiring <-------------------------------------------+
+//!                                     |
+//!                                     +--RetirePage, in bounded steps--> (absent)
 //! ```
 
 use cairn_core::SessionId;
@@ -37,7 +39,7 @@ pub(crate) fn add_page<S: RowSource + ?Sized>(
 ) -> Result<Outcome, Stop> {
     context.manifest_stands(id)?;
     if extents.is_empty() || extents.len() > MANIFEST_PAGE_RANGES_MAX {
-        return Err(malformed("a page without extents, or with too many"));
+        return Err(malformed("the page has no extents or too many"));
     }
     judge_write(rows, id.0)?;
     let head = pending(rows, id, page)?;
@@ -45,7 +47,7 @@ pub(crate) fn add_page<S: RowSource + ?Sized>(
     append(rows, id, head, ranges, bytes)
 }
 
-/// Adds a page that names extents which something else names already.
+/// Appends a page that references existing extents.
 pub(crate) fn add_shared_page<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -63,7 +65,7 @@ pub(crate) fn add_shared_page<S: RowSource + ?Sized>(
     append(rows, id, head, ranges, bytes)
 }
 
-/// The head of a manifest of extents whose next page this is.
+/// The header of a pending manifest of extents, provided that `page` is its next page.
 fn pending<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     id: ManifestId,
@@ -87,15 +89,15 @@ fn append<S: RowSource + ?Sized>(
 ) -> Result<Outcome, Stop> {
     let (page, total) = (head.pages, head.bytes + bytes);
     if total > OBJECT_BYTES_MAX {
-        return Err(malformed("longer than any object"));
+        return Err(malformed("the maximum object size is exceeded"));
     }
     rows.put(&(id, page), ManifestPageRow { offset: head.bytes, ranges })?;
     rows.put(&id, ManifestRow { pages: page + 1, bytes: total, ..head })?;
     Ok(Outcome::Done)
 }
 
-/// A pending manifest, of the parts of this upload or else of extents, becomes the content of a version or of a part.
-/// Returns its bytes.
+/// Gives a pending manifest its first reference and returns its size. It must list the parts of `upload` if that is
+/// given, and extents otherwise.
 pub(crate) fn adopt<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -111,13 +113,13 @@ pub(crate) fn adopt<S: RowSource + ?Sized>(
         return Err(Refusal::Changed.into());
     }
     if head.parts.map(|parts| parts.upload) != of {
-        return Err(malformed("the manifest names something else than it should"));
+        return Err(malformed("the manifest is of the wrong kind or belongs to another upload"));
     }
     rows.put(&id, ManifestRow { state: ManifestState::Referenced(1), ..*head })?;
     Ok(head.bytes)
 }
 
-/// One version, part or page more refers to a manifest.
+/// Adds a reference.
 pub(crate) fn share<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: ManifestId) -> Result<(), Stop> {
     let head = rows.must::<ManifestRow>(&id)?;
     let ManifestState::Referenced(references) = head.state else {
@@ -127,7 +129,7 @@ pub(crate) fn share<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: Ma
     rows.put(&id, ManifestRow { state: ManifestState::Referenced(references), ..*head })
 }
 
-/// One version, part or page less refers to a manifest. With the last one it is retired, in steps of its own.
+/// Drops a reference. The last one starts the manifest's retirement.
 pub(crate) fn release<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: ManifestId) -> Result<(), Stop> {
     let head = rows.must::<ManifestRow>(&id)?;
     match head.state {
@@ -160,8 +162,8 @@ pub(crate) fn abandon<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-/// Takes a page apart, or as much of it as one operation may: then the same page is the next one again. The last page
-/// takes the head with it.
+/// Releases as much of a page as the operation's budget allows. A partly released page remains the next page. Releasing
+/// the last page deletes the manifest.
 pub(crate) fn retire_page<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -173,8 +175,8 @@ pub(crate) fn retire_page<S: RowSource + ?Sized>(
         return Err(Refusal::Changed.into());
     }
     let head = rows.must::<ManifestRow>(&id)?;
-    assert_eq!(head.state, ManifestState::Retiring, "a retirement is of a manifest that is retiring");
-    assert!(page < head.pages, "a manifest has a page, and its last one ends the retirement");
+    assert_eq!(head.state, ManifestState::Retiring, "a manifest with a retirement row must be retiring");
+    assert!(page < head.pages, "retirement ends with the last page");
     let gone = match head.parts {
         None => release_ranges(rows, context, id, page)?,
         Some(_) => release_parts(rows, context, id, page)?,
@@ -191,7 +193,7 @@ pub(crate) fn retire_page<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-/// Takes a page of extents apart, as far as the operation may. Whether it is gone.
+/// Releases part or all of a page of extents. Returns whether the page was deleted.
 fn release_ranges<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -200,7 +202,7 @@ fn release_ranges<S: RowSource + ?Sized>(
 ) -> Result<bool, Stop> {
     let row = rows.must::<ManifestPageRow>(&(id, page))?;
     let done = extent::release_some(rows, context, &row.ranges, row.weight())?;
-    assert!(done > 0, "one range always fits an operation, and a page has one");
+    assert!(done > 0, "a page has at least one range, and one range fits in an operation");
     if done == row.ranges.len() {
         rows.remove::<ManifestPageRow>(&(id, page))?;
         return Ok(true);
@@ -210,8 +212,7 @@ fn release_ranges<S: RowSource + ?Sized>(
     Ok(false)
 }
 
-/// Takes a page of parts apart, as far as the operation may: a part may lose its first extents before the others. Whether
-/// the page is gone.
+/// Releases part or all of a page of parts, possibly stopping inside a part. Returns whether the page was deleted.
 fn release_parts<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,

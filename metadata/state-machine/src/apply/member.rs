@@ -1,17 +1,19 @@
-//! Nodes and the ids under which they take part in the log.
+//! Nodes and their Raft member ids.
 //!
 //! ```text
-//! (unknown) --RegisterNode--> node --AdmitMember--> member (the index is its id) --SeatVoter--> voter
-//!                              ^                      |                                          |
-//!                              +----------------------+------------- DismissMember --------------+
+//! (unknown) --RegisterNode--> node --AddMember--> member (id = log index) --PromoteToVoter--> voter
+//!                              ^                     |                                          |
+//!                              +---------------------+-------------- RemoveMember --------------+
 //!                              |
-//!                              +--RemoveNode, once nothing of it is needed--> (unknown)
+//!                              +--RemoveNode, once it is unused--> (unknown)
 //! ```
 //!
-//! An id is given once. A node whose log is lost has promised things under its id that it does not know any more, so it
-//! comes back as another member; to seat that one gives the old seat up. Who really votes is decided by Raft's own
-//! memberships; these rows say whose runs count before garbage goes. A voter is seated here before it votes, and stops
-//! voting before it is dismissed, so those who count are never fewer than those who vote.
+//! A member id is never reused. A node that loses its log has forgotten the votes and acknowledgements given under its
+//! id, so it rejoins under a new one. Promoting the new id replaces the old one.
+//!
+//! Raft's own membership decides who votes. These rows decide whose checkpoints count for garbage collection. A member
+//! is promoted here before it votes and stops voting before it is removed here, so the counted set always includes the
+//! real voters.
 
 use cairn_core::NodeId;
 
@@ -35,10 +37,10 @@ pub(crate) fn register_node<S: RowSource + ?Sized>(
     drives: &[NewDrive],
 ) -> Result<Outcome, Stop> {
     if zone.len() > NAME_BYTES_MAX {
-        return Err(malformed("the zone's name is too long"));
+        return Err(malformed("the zone name is too long"));
     }
     if rows.get::<NodeRow>(&node)?.is_none() {
-        // The voters are found among the nodes, so all of them must fit into one look.
+        // Voters are found by scanning the node table, so one operation must be able to read all of it.
         if rows.first::<NodeRow>(&[Table::Node as u8], DRIVES_MAX)?.len() >= DRIVES_MAX {
             return Err(Refusal::TooLarge.into());
         }
@@ -50,21 +52,21 @@ pub(crate) fn register_node<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-/// Where data lies already is not touched: what is written from now on goes by it, and a rebalance does.
+/// Existing data is not moved. The new zone affects new writes and rebalancing.
 pub(crate) fn set_zone<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     node: NodeId,
     zone: &str,
 ) -> Result<Outcome, Stop> {
     if zone.len() > NAME_BYTES_MAX {
-        return Err(malformed("the zone's name is too long"));
+        return Err(malformed("the zone name is too long"));
     }
     let row = rows.get::<NodeRow>(&node)?.ok_or_else(|| unknown("node"))?;
     rows.put(&node, NodeRow { zone: zone.to_owned(), ..(*row).clone() })?;
     Ok(Outcome::Done)
 }
 
-/// What an operator wishes. A node that votes has its seat until whoever leads has given it to another.
+/// Records the operator's choice. An excluded voter keeps its vote until the leader replaces it.
 pub(crate) fn let_vote<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -77,7 +79,7 @@ pub(crate) fn let_vote<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-/// Forgets a node that is gone for good. Its drives stay known as removed, so that none of them ever comes back as what it was.
+/// Removes a node. Its drives stay in the `Removed` state so that their ids can never return.
 pub(crate) fn remove<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -88,15 +90,15 @@ pub(crate) fn remove<S: RowSource + ?Sized>(
     }
     let in_use = |what: String| Err(Refusal::NodeInUse { what }.into());
     let members = rows.all::<VoterRow>(&[Table::Voter as u8])?;
-    let seat = rows.must::<NodeRow>(&node)?.voter;
-    if seat.is_some() || members.iter().any(|(_, member)| member.node == Some(node)) {
-        return in_use("it is a member of the log".to_owned());
+    let voter = rows.must::<NodeRow>(&node)?.voter;
+    if voter.is_some() || members.iter().any(|(_, member)| member.node == Some(node)) {
+        return in_use("it is a Raft member".to_owned());
     }
     for (key, _) in rows.all::<NodeDriveRow>(&NodeDriveRow::node_prefix(node))? {
         let (_, id) = NodeDriveRow::parse_key(&key)?;
         let drive = rows.must::<DriveRow>(&id)?;
         if drive.state == DriveState::Active {
-            return in_use(format!("its drive {} takes data", drive.label));
+            return in_use(format!("its drive {} is active", drive.label));
         }
         set_drive_state(rows, context, id, drive.state, DriveState::Removed)?;
     }
@@ -114,7 +116,7 @@ pub(crate) fn admit<S: RowSource + ?Sized>(
         return Err(unknown("node"));
     }
     let member = context.index.0;
-    // Two in one entry would have the same id: the second one is told to come again.
+    // A second member in the same entry would get the same id, so its proposer must retry.
     if rows.get::<VoterRow>(&member)?.is_some() {
         return Err(Refusal::Changed.into());
     }
@@ -125,19 +127,19 @@ pub(crate) fn admit<S: RowSource + ?Sized>(
 pub(crate) fn seat<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, voter: u64) -> Result<Outcome, Stop> {
     let row = rows.get::<VoterRow>(&voter)?.ok_or_else(|| unknown("member"))?;
     let Some(node) = row.node else {
-        // The first voter was never admitted and has its seat from the beginning.
+        // The bootstrap voter is a voter from the start.
         return Ok(Outcome::Done);
     };
-    let seat = rows.must::<NodeRow>(&node)?;
-    if let Some(before) = seat.voter.filter(|before| *before != voter) {
+    let node_row = rows.must::<NodeRow>(&node)?;
+    if let Some(before) = node_row.voter.filter(|before| *before != voter) {
         rows.remove::<VoterRow>(&before)?;
     }
-    rows.put(&node, NodeRow { voter: Some(voter), ..(*seat).clone() })?;
+    rows.put(&node, NodeRow { voter: Some(voter), ..(*node_row).clone() })?;
     Ok(Outcome::Done)
 }
 
 pub(crate) fn dismiss<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, member: u64) -> Result<Outcome, Stop> {
-    // A node that takes no part in the log stores no rows. If it still runs under another id, it reports again.
+    // A node that is not a member stores no rows. If it still runs under another id, it will report again.
     if let Some(node) = rows.get::<VoterRow>(&member)?.ok_or_else(|| unknown("member"))?.node {
         set_full(rows, node, false)?;
     }
@@ -146,7 +148,7 @@ pub(crate) fn dismiss<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, memb
     for (key, node) in nodes {
         if node.voter == Some(member) {
             if voters < 2 {
-                return Err(malformed("it is the last voter"));
+                return Err(malformed("the last voter cannot be removed"));
             }
             set_full(rows, NodeRow::parse_key(&key)?, false)?;
             rows.put_at(&key, NodeRow { voter: None, ..(*node).clone() })?;

@@ -1,18 +1,19 @@
-//! Objects: this is where a PUT happens, and a DELETE.
+//! Object writes, deletes and attribute changes.
 //!
 //! ```text
-//!                    newest (table Object)        older (table OlderVersion), newest first
-//! Off                null                         -
-//! Enabled            each write adds one          what it replaces moves here
-//! Suspended          null                         what is not null moves here; the null version is replaced, wherever
-//!                                                 it stands
+//! versioning   newest (table Object)      older (table OlderVersion)
+//! Off          the null version           none
+//! Enabled      each write adds one        receives the previous newest version
+//! Suspended    the null version           receives the previous newest version unless it is null;
+//!                                         any existing null version is deleted
 //! ```
 //!
-//! A delete without a version leaves a marker where versions are kept, and removes the null version where they are not. A
-//! delete of a version removes it for good, and the next older one becomes the newest. At most one version of a key is
-//! null, and the newest row knows which.
+//! A delete without a version id adds a delete marker, or removes the null version if versioning is off. A delete with
+//! a version id removes that version permanently, and the next older one may become the newest. A key has at most one
+//! null version, which the newest row points to.
 //!
-//! Every version that goes, goes through [`Object::give_up`]: there it is asked whether something keeps it (invariant 12).
+//! Every removal of a version goes through [`ObjectUpdate::release_version`], which enforces Object Lock (invariant
+//! 12).
 
 use std::rc::Rc;
 
@@ -36,11 +37,11 @@ use crate::rows::object::{Attributes, ObjectRow, OlderVersionRow, VersionKind};
 use crate::rows::upload::UploadId;
 use crate::source::RowSource;
 
-/// The most bytes of headers, metadata and tags of one version: well above what S3 lets a request bring.
+/// The limit for the headers, metadata and tags of one version; well above the S3 request limits.
 pub(crate) const ATTRIBUTES_BYTES_MAX: usize = 32 * 1024;
 
-/// Makes a version. Where it is an upload's, its content is a manifest of that upload's parts.
-#[expect(clippy::too_many_arguments, reason = "an operation's fields, each of a type of its own")]
+/// Creates a version. If it completes `upload`, its content must be a manifest of that upload's parts.
+#[expect(clippy::too_many_arguments, reason = "the fields of one operation, all of distinct types")]
 pub(crate) fn put<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -56,11 +57,11 @@ pub(crate) fn put<S: RowSource + ?Sized>(
     let mut object = Object::open(rows, bucket, key)?;
     judge(conditions, object.newest.as_deref())?;
     alive(rows, session)?;
-    // What comes is counted before what goes: a copy onto itself must not lose its own bytes in between.
+    // Acquire the new content before releasing the old, so that a copy onto itself keeps its data.
     let owner = Owner { bucket, key, version: Some(context.version()), part: None };
     let (content, bytes) = content::take_over(rows, context, attributes.profile, owner, content, of, session)?;
     if bytes != attributes.size {
-        return Err(malformed("the size is not that of the bytes"));
+        return Err(malformed("the size does not match the content"));
     }
     let null = object.versioning != Versioning::Enabled;
     let mut attributes = attributes.clone();
@@ -72,7 +73,7 @@ pub(crate) fn put<S: RowSource + ?Sized>(
     Ok(Outcome::Put { version, null, modified: context.time })
 }
 
-/// A version by its id, wherever it stands.
+/// Finds a current or noncurrent version by id.
 pub(crate) fn find<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     bucket: BucketId,
@@ -145,21 +146,20 @@ pub(crate) fn delete<S: RowSource + ?Sized>(
 
 fn judge_attributes(attributes: &Attributes) -> Result<(), Stop> {
     if attributes.acl.as_ref().is_some_and(|acl| !acl.is_bounded()) {
-        return Err(malformed("a longer list than a version has"));
+        return Err(malformed("the object ACL is too large"));
     }
     if attributes.encryption.as_ref().is_some_and(|encryption| !encryption.is_sound()) {
-        return Err(malformed("no encryption that a version has"));
+        return Err(malformed("invalid object encryption"));
     }
     if attributes.weight() > ATTRIBUTES_BYTES_MAX {
-        return Err(malformed("more attributes than a version holds"));
+        return Err(malformed("the object attributes are too large"));
     }
     Ok(())
 }
 
-/// A version that something is to be said about: bucket, key, and which one.
 type Named<'k> = (BucketId, &'k ObjectKey, VersionChoice);
 
-/// Changes what is said about a version. Its bytes, its id and its `Last-Modified` stay.
+/// Changes the attributes of a version. Its content, id and `Last-Modified` are preserved.
 fn amend<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     (bucket, key, choice): Named<'_>,
@@ -242,7 +242,7 @@ pub(crate) fn set_legal_hold<S: RowSource + ?Sized>(
     })
 }
 
-/// One key of one bucket while an operation changes it.
+/// The state of one key while an operation changes it.
 struct Object<'k> {
     bucket: BucketId,
     key: &'k ObjectKey,
@@ -269,7 +269,7 @@ impl<'k> Object<'k> {
         Ok(Self { bucket, key, newest_key, newest, versioning, lock, quota, before: ledger, ledger })
     }
 
-    /// What keeps a new version: what its writer said, and where it said nothing of retention, what the bucket says.
+    /// The lock of a new version: the requested one, with the bucket's default retention if none was requested.
     fn lock_of_new(&self, said: Option<VersionLock>, context: &Context<'_>) -> Result<Option<VersionLock>, Stop> {
         let Some(of_bucket) = self.lock else {
             return if said.is_some() { Err(Refusal::NoLock.into()) } else { Ok(None) };
@@ -285,7 +285,7 @@ impl<'k> Object<'k> {
         if self.ledger == self.before { Ok(()) } else { rows.put(&self.bucket, self.ledger) }
     }
 
-    /// Makes a version the newest one.
+    /// Adds a version as the newest one.
     fn add<S: RowSource + ?Sized>(
         &mut self,
         rows: &mut Transaction<'_, S>,
@@ -296,7 +296,7 @@ impl<'k> Object<'k> {
         let version = context.version();
         let mut older_null = None;
         if let Some(replaced) = self.newest.clone() {
-            assert!(replaced.version < version, "invariant 3: versions come in the order of the log");
+            assert!(replaced.version < version, "invariant 3: version ids increase in log order");
             older_null = if replaced.null { Some(replaced.version) } else { replaced.older_null };
             match older_null {
                 Some(_) if null && replaced.null => self.give_up(rows, context, &replaced, None)?,
@@ -325,13 +325,13 @@ impl<'k> Object<'k> {
         Ok(version)
     }
 
-    /// The newest version becomes an older one.
+    /// Moves the newest version to the table of older versions.
     fn demote<S: RowSource + ?Sized>(&self, rows: &mut Transaction<'_, S>, row: &ObjectRow) -> Result<(), Stop> {
         let older = OlderVersionRow(ObjectRow { older_null: None, ..row.clone() });
         rows.put_at(&older_key(self.bucket, self.key, row.version), older)
     }
 
-    /// A version is no more, unless something keeps it: what it referred to is released, and the ledger knows.
+    /// Releases a version's content and updates the ledger. Rejects the operation if the version is locked.
     fn give_up<S: RowSource + ?Sized>(
         &mut self,
         rows: &mut Transaction<'_, S>,
@@ -350,7 +350,7 @@ impl<'k> Object<'k> {
         content::release(rows, context, content)
     }
 
-    /// Which version a client means, if there may be one.
+    /// Resolves a selector to a version id, which need not exist.
     fn choose(&self, choice: VersionChoice) -> Option<VersionId> {
         let newest = self.newest.as_deref()?;
         match choice {
@@ -369,7 +369,7 @@ impl<'k> Object<'k> {
         find(rows, self.bucket, self.key, version)
     }
 
-    /// Removes one version for good. Where it was the newest, the next older one takes its place.
+    /// Removes a version permanently. If it was the newest, the next older one replaces it.
     fn remove<S: RowSource + ?Sized>(
         &mut self,
         rows: &mut Transaction<'_, S>,
@@ -377,7 +377,7 @@ impl<'k> Object<'k> {
         row: &ObjectRow,
         bypass: Option<Bypass>,
     ) -> Result<(), Stop> {
-        let newest = self.newest.clone().expect("where there is a version there is a newest one");
+        let newest = self.newest.clone().expect("a key with versions has a newest version");
         self.give_up(rows, context, row, bypass)?;
         if newest.version != row.version {
             rows.remove_at::<OlderVersionRow>(&older_key(self.bucket, self.key, row.version))?;
@@ -391,7 +391,7 @@ impl<'k> Object<'k> {
             self.ledger.objects -= 1;
         }
         let prefix = older_prefix(self.bucket, self.key);
-        // A bucket that never kept versions has none to look for.
+        // A bucket that was never versioned has no older versions.
         let next = match self.versioning {
             Versioning::Off => None,
             _ => rows.first::<OlderVersionRow>(&prefix, 1)?.pop(),
@@ -421,7 +421,7 @@ fn older_key(bucket: BucketId, key: &ObjectKey, version: VersionId) -> Bytes {
     OlderVersionRow::key(&(bucket, key.clone(), version))
 }
 
-/// What the keys of all older versions of a key begin with.
+/// The common key prefix of one object's older versions.
 fn older_prefix(bucket: BucketId, key: &ObjectKey) -> Vec<u8> {
     let mut prefix = vec![Table::OlderVersion as u8];
     prefix.extend_from_slice(&bucket.to_bytes());

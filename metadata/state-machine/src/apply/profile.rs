@@ -1,4 +1,4 @@
-//! Profiles: what storage classes ask for, and what was written for which.
+//! Defines profiles and assigns them to stripes, extents and buckets.
 
 use cairn_core::{BucketId, ExtentId, Geometry, StripeId};
 
@@ -14,10 +14,9 @@ use crate::rows::profile::{ProfileId, ProfileRow};
 use crate::rows::stripe::StripeRow;
 use crate::source::RowSource;
 
-/// The most profiles: writers and planners know all of them.
+/// Writers and planners keep all profiles in memory.
 const PROFILES_MAX: usize = 64;
 
-/// The longest name of a storage class.
 const CLASS_BYTES_MAX: usize = 64;
 
 pub(crate) fn change<S: RowSource + ?Sized>(
@@ -43,14 +42,14 @@ fn put<S: RowSource + ?Sized>(
 ) -> Result<Outcome, Stop> {
     let plain = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b'_';
     if class.is_empty() || class.len() > CLASS_BYTES_MAX || !class.bytes().all(plain) {
-        return Err(malformed("a storage class has capital letters, digits and underscores, at most 64"));
+        return Err(malformed("a storage class name consists of 1 to 64 capital letters, digits and underscores"));
     }
     let known = rows.get::<ProfileRow>(&id)?;
     if known.as_ref().map(|row| row.geometry) != from {
         return Err(Refusal::Changed.into());
     }
     match known {
-        Some(row) if row.class != class => return Err(malformed("a profile keeps its storage class")),
+        Some(row) if row.class != class => return Err(malformed("the storage class of a profile cannot be changed")),
         Some(_) => {}
         None => {
             let all = rows.first::<ProfileRow>(&[Table::Profile as u8], PROFILES_MAX)?;
@@ -63,7 +62,7 @@ fn put<S: RowSource + ?Sized>(
         }
     }
     if !lowers && from.is_some_and(|from| geometry.m() < from.m()) {
-        return Err(malformed("it would survive fewer losses than until now, and nobody has said so"));
+        return Err(malformed("the new geometry tolerates fewer failures than the current one, and this was not confirmed"));
     }
     rows.put(&id, ProfileRow { class: class.to_owned(), geometry })?;
     Ok(Outcome::Done)
@@ -98,7 +97,7 @@ fn of_extent<S: RowSource + ?Sized>(
     must_exist(rows, profile)?;
     let row = rows.get::<ExtentRow>(&extent)?.ok_or(Refusal::Changed)?;
     match row.place {
-        // Its move was refused: it was moved or written over by somebody else.
+        // The preceding `MoveExtent` was rejected because of a concurrent change.
         ExtentPlace::Stripe { stripe: now, .. } if now != stripe => return Err(Refusal::Changed.into()),
         ExtentPlace::Here { .. } => return Err(Refusal::Changed.into()),
         ExtentPlace::Stripe { .. } => {}
@@ -123,15 +122,15 @@ fn recoded<S: RowSource + ?Sized>(
     }
 }
 
-/// What a bucket may be given: a profile that there is, and one that survives as much as STANDARD promises, unless somebody has
-/// said that it need not. Versions that are locked are relied on, so there nobody may say so.
+/// A bucket's profile must exist and tolerate as many failures as STANDARD, unless the operator confirms a lower
+/// redundancy. Buckets with Object Lock allow no such exception.
 pub(crate) fn judge_bucket<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     bucket: BucketId,
     config: BucketProfile,
 ) -> Result<(), Stop> {
     if config.recoded {
-        return Err(malformed("whether everything has the profile is found out, and not said"));
+        return Err(malformed("the re-encoded flag cannot be set directly"));
     }
     let asked = must_exist(rows, config.profile)?;
     let standard = must_exist(rows, ProfileId::STANDARD)?;
@@ -139,10 +138,10 @@ pub(crate) fn judge_bucket<S: RowSource + ?Sized>(
         return Ok(());
     }
     if rows.must::<BucketRow>(&bucket)?.lock.is_some() {
-        return Err(malformed("its versions can be locked, and would survive fewer losses than STANDARD promises"));
+        return Err(malformed("a bucket with Object Lock cannot use a profile that tolerates fewer failures than STANDARD"));
     }
     if !config.lowers {
-        return Err(malformed("it would survive fewer losses than STANDARD promises, and nobody has said so"));
+        return Err(malformed("the profile tolerates fewer failures than STANDARD, and this was not confirmed"));
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Keeps the records of ended sessions, and refuses to condemn quarantined chunks. See [`crate::rows::quarantine`].
+//! Records ended sessions and prevents quarantined chunks from being condemned. See [`crate::rows::quarantine`].
 
 use cairn_core::{LogIndex, SessionId, WriteId};
 
@@ -27,7 +27,7 @@ pub(crate) fn record_end<S: RowSource + ?Sized>(
     remember(rows, id, row)
 }
 
-/// Refuses a write whose unreferenced chunks are quarantined.
+/// Rejects a write whose unreferenced chunks are quarantined.
 pub(crate) fn check<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write: WriteId) -> Result<(), Stop> {
     if rows.get::<SessionRow>(&write.session)?.is_some() {
         return Ok(());

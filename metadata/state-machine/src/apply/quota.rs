@@ -1,13 +1,13 @@
-//! Quotas: what a bucket may hold at most, judged where it is counted. One log orders all writes, so the limit is met exactly, however
-//! many gateways write at once.
+//! Bucket quotas. They are checked against the ledgers in log order, so they are exact with any number of gateways.
 //!
 //! ```text
-//! bytes   = sizes of all versions + sizes of the parts of uploads in progress
-//! objects = versions + delete markers + uploads in progress + their parts
-//! refused: more than the quota afterwards, and more than before
+//! bytes    = sizes of all versions + sizes of the parts of uploads in progress
+//! objects  = versions + delete markers + uploads in progress + their parts
+//! rejected = the new usage exceeds both the quota and the old usage
 //! ```
-//! So a bucket that holds too much already, because its quota was lowered, takes what makes it smaller: deletes, and shorter objects in the
-//! place of longer ones. A completed upload moves its parts from one sum to the other, and is never refused.
+//!
+//! A bucket that is over a lowered quota therefore still accepts deletes and smaller replacements. Completing an upload
+//! only moves its parts from one term to the other, so it is never rejected.
 //!
 //! The number of buckets that a user owns is limited in the same way.
 
@@ -42,7 +42,7 @@ fn judge(quota: Quota, before: Usage, after: Usage) -> Result<(), Stop> {
     within(quota.bytes, before.bytes, after.bytes, QuotaUnit::Bytes)
 }
 
-/// Judges a version or delete marker that was counted, perhaps one that an upload becomes.
+/// Checks the quota after a version or delete marker was counted. `upload_id` is the upload that it completes, if any.
 pub(crate) fn judge_version<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     bucket: BucketId,
@@ -59,7 +59,7 @@ pub(crate) fn judge_version<S: RowSource + ?Sized>(
     judge(quota, Usage::of(before, &uploads), Usage::of(after, &remaining))
 }
 
-/// Judges an upload or a part that was counted.
+/// Checks the quota after an upload or part was counted.
 pub(crate) fn judge_uploads<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     bucket: BucketId,
@@ -85,7 +85,7 @@ pub(crate) fn set_bucket_limit<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-/// Counts a new bucket of an owner, or refuses it.
+/// Counts a new bucket of an owner, or rejects it.
 pub(crate) fn add_bucket<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, owner: &str) -> Result<(), Stop> {
     let row = owner_row(rows, owner)?;
     let limit = row.effective_limit(&owner_row(rows, EVERY_OWNER)?);

@@ -1,4 +1,4 @@
-//! What an operator orders of repair becomes a row that whoever repairs goes by.
+//! Stores an operator's repair command in the repair settings row.
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
@@ -7,16 +7,16 @@ use crate::outcome::{Outcome, Refusal};
 use crate::rows::repair::RepairWishesRow;
 use crate::source::RowSource;
 
-pub(crate) fn order<S: RowSource + ?Sized>(
+pub(crate) fn apply_command<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
-    order: RepairOrder,
+    command: RepairOrder,
 ) -> Result<Outcome, Stop> {
     let mut wishes = rows.get::<RepairWishesRow>(&())?.map_or_else(RepairWishesRow::default, |row| *row);
-    match order {
+    match command {
         RepairOrder::Pause(paused) => wishes.paused = paused,
         RepairOrder::Throttle { bytes_per_second: Some(0), .. } => {
-            return Err(malformed("no bytes in a second: that is a pause"));
+            return Err(malformed("the rate limit must not be zero; pause repair instead"));
         }
         RepairOrder::Throttle { bytes_per_second, regardless } => {
             (wishes.bytes_per_second, wishes.regardless) = (bytes_per_second, regardless);

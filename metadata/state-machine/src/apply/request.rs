@@ -1,15 +1,15 @@
-//! Exactly one effect: a session numbers its requests, and a repeat is answered from its slot.
+//! Exactly-once execution: a session numbers its requests, and a retry gets the stored outcomes.
 //!
 //! ```text
-//! number      answered below            slots                        not yet
+//! number      completed                 window                       too far ahead
 //!        ------------------------|--------------------------|---------------------->
-//!             OutsideWindow      lowest unanswered      + 1,024    OutsideWindow
-//!                                in a slot: the stored answer
-//!                                not in a slot: applied, and stored
+//!             OutsideWindow      lowest pending         + 1,024    OutsideWindow
+//!                                in its slot: return the stored outcomes
+//!                                otherwise: apply it and store the outcomes
 //! ```
 //!
-//! A slot is the request's number modulo 1,024. The lowest unanswered number comes with each request and never goes back,
-//! so a slot is written again only when the request that it held needs no answer any more.
+//! A request's slot is its number modulo 1,024. Each request carries the lowest pending number, which never decreases,
+//! so a slot is reused only after its previous request has completed.
 
 use minicbor::bytes::ByteVec;
 
@@ -23,12 +23,11 @@ use crate::row::{Row, read_cbor, write_cbor};
 use crate::rows::session::{SESSION_SLOTS, SessionRow, SlotRow};
 use crate::source::{RowError, RowSource};
 
-/// The same refusal for every operation.
 pub(crate) fn refuse_all(proposal: &Proposal, refusal: &Refusal) -> Vec<Outcome> {
     proposal.operations.iter().map(|_| Outcome::Refused(refusal.clone())).collect()
 }
 
-/// Answers a proposal: from its slot, or by applying it.
+/// Applies a proposal, or returns its stored outcomes if it is a duplicate.
 pub(crate) fn answer<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &mut Context<'_>,
@@ -42,17 +41,17 @@ pub(crate) fn answer<S: RowSource + ?Sized>(
     };
     rows.begin();
     match admit(rows, request) {
-        Ok(None) => rows.keep(),
-        Ok(Some(answer)) => return Ok(answer),
+        Ok(None) => rows.commit(),
+        Ok(Some(stored)) => return Ok(stored),
         Err(Stop::Rows(error)) => return Err(error),
         Err(Stop::Refused(refusal)) => return Ok(refuse_all(proposal, &refusal)),
     }
     let outcomes = apply_all(rows, context, proposal)?;
     rows.begin();
     match store(rows, request, &outcomes) {
-        Ok(()) => rows.keep(),
+        Ok(()) => rows.commit(),
         Err(Stop::Rows(error)) => return Err(error),
-        Err(Stop::Refused(refusal)) => unreachable!("a slot is one row, within every bound: {refusal}"),
+        Err(Stop::Refused(refusal)) => unreachable!("one slot row is within the operation limits: {refusal}"),
     }
     Ok(outcomes)
 }
@@ -66,7 +65,7 @@ fn apply_all<S: RowSource + ?Sized>(
     for (position, operation) in proposal.operations.iter().enumerate() {
         context.position = position;
         let outcome = if proposal.request.is_none() && !operation.needs_no_session() {
-            let reason = "only a session's request may ask for this".into();
+            let reason = "this operation requires a session".into();
             Outcome::Refused(Refusal::Malformed { reason })
         } else {
             apply_operation(rows, context, operation)?
@@ -76,7 +75,7 @@ fn apply_all<S: RowSource + ?Sized>(
     Ok(outcomes)
 }
 
-/// The stored answer of a repeat, none for a request that is to be applied, a refusal for one outside the window.
+/// Returns the stored outcomes of a duplicate, or `None` for a new request. Rejects a request outside the window.
 fn admit<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     request: RequestId,
@@ -84,7 +83,7 @@ fn admit<S: RowSource + ?Sized>(
     let RequestId { session, number, lowest_unanswered } = request;
     let row = rows.get::<SessionRow>(&session)?.ok_or(Refusal::SessionEnded)?;
     if number < lowest_unanswered {
-        return Err(malformed("a request below its own mark"));
+        return Err(malformed("the request number is below its own lowest pending number"));
     }
     let answered_below = row.answered_below.max(lowest_unanswered);
     if number < row.answered_below || number - answered_below >= SESSION_SLOTS {
@@ -92,7 +91,7 @@ fn admit<S: RowSource + ?Sized>(
     }
     let key = SlotRow::key(&(session, slot(number)));
     if let Some(stored) = rows.get_at::<SlotRow>(&key)? {
-        assert!(stored.number <= number, "a slot is used again only behind the window");
+        assert!(stored.number <= number, "a slot is reused only after its request has left the window");
         if stored.number == number {
             return Ok(Some(read_outcomes(&key, &stored)?));
         }
@@ -103,9 +102,9 @@ fn admit<S: RowSource + ?Sized>(
     Ok(None)
 }
 
-/// Keeps the answer, unless the request ended its own session: then there is nobody left to repeat it.
+/// Stores the outcomes, unless the request ended its own session.
 ///
-/// A slot is bounded by its proposal: 4,096 outcomes of less than 200 bytes each, in practice some twenty bytes each.
+/// The row is bounded by 4,096 outcomes of less than 200 bytes each; about 20 bytes is typical.
 fn store<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     request: RequestId,
@@ -116,7 +115,7 @@ fn store<S: RowSource + ?Sized>(
     }
     let mut bytes = Vec::with_capacity(32 * outcomes.len());
     write_cbor(&outcomes, &mut bytes);
-    assert!(bytes.len() < OPERATION_BYTES_MAX - 64, "outcomes are small, and so are {} of them", outcomes.len());
+    assert!(bytes.len() < OPERATION_BYTES_MAX - 64, "{} outcomes must fit in one row", outcomes.len());
     let row = SlotRow { number: request.number, outcomes: ByteVec::from(bytes) };
     rows.put(&(request.session, slot(request.number)), row)
 }

@@ -3,11 +3,12 @@
 //! ```text
 //! (absent) --RegisterSession--> alive --RenewSession--> alive
 //!                                 |
-//!                                 +--EndSession, by itself-----------------------------> ended, for ever
-//!                                 +--EndSession, from outside, naming the last renewal-> ended, for ever
+//!                                 +--EndSession, by the session itself--------------> ended
+//!                                 +--EndSession, from outside, naming last renewal--> ended
 //! ```
 //!
-//! A lease is released with the session that holds it, and in no other way: no time stamp ends anything.
+//! An ended session never returns. A lease is released only when its session ends; the state machine expires nothing by
+//! time.
 
 use cairn_core::{LogIndex, NodeId, SessionId, WriteId};
 
@@ -21,7 +22,7 @@ use crate::rows::spent::SpentWriteRow;
 use crate::rows::topology::NodeRow;
 use crate::source::RowSource;
 
-/// How many spent writes go in one step. Between two renewals a session leaves a handful; the next one takes the rest.
+/// Spent-write rows deleted per operation. A session usually has a handful; the next renewal deletes any remainder.
 const SPENT_STEP: usize = 1024;
 
 pub(crate) fn register<S: RowSource + ?Sized>(
@@ -38,7 +39,7 @@ pub(crate) fn register<S: RowSource + ?Sized>(
         return if row.kind == kind && row.node == node {
             Ok(Outcome::Done)
         } else {
-            Err(malformed("the session's id is taken"))
+            Err(malformed("the session id is already in use"))
         };
     }
     let row = SessionRow {
@@ -47,7 +48,7 @@ pub(crate) fn register<S: RowSource + ?Sized>(
         registered: context.index,
         renewed: context.index,
         commits_from: 0,
-        // It reads nothing before it has been told that it exists.
+        // The session cannot read before its registration has been applied.
         reads_from: context.index,
         answered_below: 0,
     };
@@ -64,7 +65,7 @@ pub(crate) fn renew<S: RowSource + ?Sized>(
 ) -> Result<Outcome, Stop> {
     let row = rows.get::<SessionRow>(&id)?.ok_or(Refusal::SessionEnded)?;
     if reads_from > context.index {
-        return Err(malformed("a session that has read the future"));
+        return Err(malformed("the read watermark is ahead of the log"));
     }
     let commits_from = row.commits_from.max(commits_from);
     let reads_from = row.reads_from.max(reads_from);
@@ -84,7 +85,7 @@ pub(crate) fn end<S: RowSource + ?Sized>(
         Some(seen) if seen != row.renewed => return Err(Refusal::Changed.into()),
         Some(_) => {}
         None if context.session == Some(id) => {}
-        None => return Err(malformed("only the session itself ends without naming its last renewal")),
+        None => return Err(malformed("ending another session requires its last renewal index")),
     }
     rows.remove::<SessionRow>(&id)?;
     quarantine::record_end(rows, id, &row, last_renewal.is_none())?;
@@ -92,8 +93,8 @@ pub(crate) fn end<S: RowSource + ?Sized>(
     for key in rows.keys::<SlotRow>(&prefix(Table::Slot, id), slots_max)? {
         rows.remove_at::<SlotRow>(&key)?;
     }
-    // Nothing of an ended session can be committed, so these say nothing any more. More than one step of them are left
-    // only by a session that lost a thousand stripes between two renewals; what remains is inert.
+    // An ended session cannot commit, so these rows are obsolete. Some remain only if the session dropped over a
+    // thousand stripes between two renewals, and they are harmless.
     drop_spent(rows, id, u64::MAX, SPENT_STEP)?;
     if let Some(lease) = rows.get::<LeaseRow>(&Lease::Repair)?
         && lease.holder == id
@@ -120,18 +121,18 @@ pub(crate) fn take_lease<S: RowSource + ?Sized>(
     }
 }
 
-/// Refuses what an ended session asks for.
+/// Rejects the operation if the session has ended.
 pub(crate) fn alive<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: SessionId) -> Result<(), Stop> {
     rows.get::<SessionRow>(&id)?.map(|_| ()).ok_or_else(|| Refusal::SessionEnded.into())
 }
 
-/// Refuses a write that its session can no longer commit (invariant 6).
+/// Rejects a write that its session can no longer commit (invariant 6).
 pub(crate) fn judge_write<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write: WriteId) -> Result<(), Stop> {
     let row = rows.get::<SessionRow>(&write.session)?.ok_or(Refusal::SessionEnded)?;
     if write.counter < row.commits_from { Err(Refusal::StaleWrite.into()) } else { Ok(()) }
 }
 
-/// Whether a session could still commit a write: what keeps a chunk from being condemned (invariant 7).
+/// Whether a session could still commit the write. If so, its chunks must not be condemned (invariant 7).
 pub(crate) fn could_commit<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write: WriteId) -> Result<bool, Stop> {
     let row = rows.get::<SessionRow>(&write.session)?;
     Ok(row.is_some_and(|row| write.counter >= row.commits_from))

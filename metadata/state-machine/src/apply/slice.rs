@@ -1,7 +1,6 @@
-//! Which extents hold a range of something's bytes: what a copy of a range refers to.
+//! Resolves a byte range of an object to extent ranges, for range copies.
 //!
-//! The rows that are looked at are bounded: a search halves the pages, and the pages behind it are as many as hold the
-//! extents that are allowed.
+//! The work is bounded: a binary search finds the first page, and the limit on ranges bounds the pages after it.
 
 use core::ops::Range;
 
@@ -11,7 +10,7 @@ use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, Manif
 use crate::rows::object::{Content, ExtentRange};
 use crate::source::RowSource;
 
-/// The extents of these bytes, in order. More than `most` are refused; what a copy needs more for goes in steps.
+/// Returns the extent ranges in order. More than `limit` are rejected as too large; the caller must copy in steps.
 pub(crate) fn of<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     content: &Content,
@@ -22,7 +21,7 @@ pub(crate) fn of<S: RowSource + ?Sized>(
     let mut found = Found { range, ranges: Vec::new(), most };
     found.in_content(rows, content, 0)?;
     let covered: u64 = found.ranges.iter().map(|range| u64::from(range.length)).sum();
-    assert_eq!(covered, bytes, "invariant 4: what is said to have these bytes has them");
+    assert_eq!(covered, bytes, "invariant 4: content covers its recorded size");
     Ok(found.ranges)
 }
 
@@ -33,7 +32,7 @@ struct Found {
 }
 
 impl Found {
-    /// Adds what of this content, which begins at `at`, lies in the range.
+    /// Collects the overlap with content that starts at object offset `at`.
     fn in_content<S: RowSource + ?Sized>(
         &mut self,
         rows: &mut Transaction<'_, S>,
@@ -106,7 +105,7 @@ impl Found {
                 if self.ranges.len() == self.most {
                     return Err(Refusal::TooLarge.into());
                 }
-                let short = |length: u64| u32::try_from(length).expect("shorter than the extent");
+                let short = |length: u64| u32::try_from(length).expect("bounded by the extent length");
                 self.ranges.push(ExtentRange {
                     extent: range.extent,
                     offset: range.offset + short(from - at),
@@ -119,7 +118,7 @@ impl Found {
     }
 }
 
-/// The page that holds a byte: the last one that begins at or before it.
+/// Finds the last page that starts at or before offset `at`.
 fn page_of<R: Tabled<Key = (ManifestId, u32)>, S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     id: ManifestId,

@@ -1,17 +1,16 @@
-//! Stripes: made when their chunks are durable, settled at the end of their proposal, moved position by position, and
-//! dropped with their last living extent.
+//! Creation, finalization, repair and deletion of stripes.
 //!
 //! ```text
-//!             MakeStripe                  SettleStripe, something lives
-//! (absent) ----------------> open ------------------------------------------> settled
+//!             CreateStripe                FinalizeStripe, with live extents
+//! (absent) ----------------> open ------------------------------------------> finalized
 //!                             |                                                  |
-//!                             | SettleStripe, nothing lives                      | the last extent dies or moves away
+//!                             | FinalizeStripe, no live extent                   | last extent freed or moved
 //!                             v                                                  v
-//!                    chunks become garbage, the row goes, and the writes are spent while they could still be committed
+//!                    dropped: the chunks become garbage and the writes are marked as spent
 //! ```
 //!
-//! All stripes of a proposal are judged before the first is made: when one has to be placed anew, none of the others is
-//! made and dropped in vain, and the same proposal can come again with only those positions changed.
+//! All stripes of a proposal are validated before the first one is created. If one must be placed again, the others are
+//! not created and dropped, so the proposal can be retried with only the affected positions changed.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +38,7 @@ pub(crate) fn make<S: RowSource + ?Sized>(
     positions: &[PlacedChunk],
 ) -> Result<Outcome, Stop> {
     if !context.settles_later(id) {
-        return Err(malformed("no SettleStripe follows"));
+        return Err(malformed("the proposal does not finalize the stripe"));
     }
     judge(rows, id, shape, positions)?;
     if !all_stand(rows, context)? {
@@ -57,7 +56,7 @@ pub(crate) fn make<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-/// Whether every stripe of the proposal can be made. Looked at once, by the first of them.
+/// Whether the remaining stripes of the proposal are valid. Computed once, for the first stripe.
 fn all_stand<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, context: &mut Context<'_>) -> Result<bool, Stop> {
     if let Some(stand) = context.stripes_judged {
         return Ok(stand);
@@ -79,7 +78,7 @@ fn all_stand<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, context: &mut
     Ok(stand)
 }
 
-/// Invariant 6: what is committed lies on drives that the log calls active, by a session that may still commit it.
+/// Invariant 6: chunks are committed only on active drives, and only by a session that may still commit their writes.
 fn judge<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     id: StripeId,
@@ -87,7 +86,7 @@ fn judge<S: RowSource + ?Sized>(
     positions: &[PlacedChunk],
 ) -> Result<(), Stop> {
     if positions.len() != shape.geometry.positions() {
-        return Err(malformed("the positions are not the geometry's"));
+        return Err(malformed("the number of positions does not match the geometry"));
     }
     let aligned = shape.chunk_bytes > 0 && shape.chunk_bytes.is_multiple_of(CHUNK_ALIGNMENT);
     if !aligned
@@ -95,14 +94,14 @@ fn judge<S: RowSource + ?Sized>(
         || !shape.block_bytes.is_power_of_two()
         || shape.block_bytes < 512
     {
-        return Err(malformed("the lengths are no stripe's"));
+        return Err(malformed("invalid chunk or block size"));
     }
     let drives: BTreeSet<DriveId> = positions.iter().map(|placed| placed.drive).collect();
     if drives.len() != positions.len() {
-        return Err(malformed("two positions on one drive"));
+        return Err(malformed("two positions are on the same drive"));
     }
     if rows.get::<StripeRow>(&id)?.is_some() {
-        return Err(malformed("the stripe exists"));
+        return Err(malformed("the stripe already exists"));
     }
     let mut judged = id.0;
     judge_fresh(rows, id.0)?;
@@ -121,7 +120,7 @@ fn judge<S: RowSource + ?Sized>(
     if anew.is_empty() { Ok(()) } else { Err(Refusal::PlaceAnew { positions: anew }.into()) }
 }
 
-/// A write that its session may commit, and that was not used up before.
+/// Checks that the write's session may commit it and that it is not spent.
 fn judge_fresh<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write: WriteId) -> Result<(), Stop> {
     judge_write(rows, write)?;
     match rows.get::<SpentWriteRow>(&write)? {
@@ -146,7 +145,7 @@ pub(crate) fn settle<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-/// The stripe goes, and its chunks become garbage.
+/// Deletes the stripe and turns its chunks into garbage.
 fn drop_stripe<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -162,7 +161,7 @@ fn drop_stripe<S: RowSource + ?Sized>(
     spend(rows, id.0)
 }
 
-/// One extent more lives in a stripe that takes extents.
+/// Counts a new live extent in an open stripe.
 pub(crate) fn gain<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     id: StripeId,
@@ -170,12 +169,12 @@ pub(crate) fn gain<S: RowSource + ?Sized>(
 ) -> Result<(), Stop> {
     let live = rows.must::<StripeLiveRow>(&id)?;
     if live.extents as usize >= STRIPE_EXTENTS_MAX {
-        return Err(malformed("more extents than a stripe holds"));
+        return Err(malformed("too many extents in one stripe"));
     }
     rows.put(&id, StripeLiveRow { extents: live.extents + 1, bytes: live.bytes + u64::from(length) })
 }
 
-/// One extent less lives in a stripe. With the last one it goes, unless it still waits to be settled.
+/// Removes a live extent. The last one drops the stripe, unless the stripe is still open.
 pub(crate) fn lose<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -183,16 +182,15 @@ pub(crate) fn lose<S: RowSource + ?Sized>(
     length: u32,
 ) -> Result<(), Stop> {
     let live = rows.must::<StripeLiveRow>(&id)?;
-    let extents = live.extents.checked_sub(1).expect("invariant 11: a stripe counts every extent that lives in it");
-    let bytes = live.bytes.checked_sub(u64::from(length)).expect("invariant 11: and every byte of them");
+    let extents = live.extents.checked_sub(1).expect("invariant 11: a stripe counts all of its live extents");
+    let bytes = live.bytes.checked_sub(u64::from(length)).expect("invariant 11: a stripe counts all of its live bytes");
     if extents == 0 && !context.is_open(id) {
-        assert_eq!(bytes, 0, "invariant 11: a stripe without living extents has no living bytes");
+        assert_eq!(bytes, 0, "invariant 11: a stripe without live extents has no live bytes");
         return drop_stripe(rows, context, id);
     }
     rows.put(&id, StripeLiveRow { extents, bytes })
 }
 
-/// Changes what a drive's ledger says.
 pub(crate) fn change_ledger<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     drive: DriveId,
@@ -217,12 +215,12 @@ pub(crate) fn move_position<S: RowSource + ?Sized>(
         return Err(Refusal::Changed.into());
     }
     if to.write == from.write {
-        return Err(malformed("a position that is placed anew takes a new write id"));
+        return Err(malformed("a moved position needs a new write id"));
     }
     judge_fresh(rows, to.write)?;
     let taken = (0u8..).zip(&row.positions).any(|(other, placed)| other != position && placed.drive == to.drive);
     if taken {
-        return Err(malformed("two positions on one drive"));
+        return Err(malformed("two positions are on the same drive"));
     }
     if !takes_data(rows, to.drive)? {
         return Err(Refusal::PlaceAnew { positions: vec![position] }.into());

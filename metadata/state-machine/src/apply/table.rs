@@ -1,5 +1,7 @@
-//! The rows of one table as one entry sees them: decoded once, however many operations read them, and encoded once,
-//! however many change them. A busy ledger, session or stripe costs an entry of a thousand operations one row.
+//! One table's row cache and undo log for the duration of an entry.
+//!
+//! Each row is decoded at most once and encoded at most once, so a hot ledger, session or stripe row costs the same for
+//! a thousand operations as for one.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -9,24 +11,22 @@ use bytes::Bytes;
 
 use crate::row::Row;
 
-/// What is known of one row.
+/// One cached row.
 #[derive(Debug)]
 pub(crate) struct Entry<R> {
-    /// The row as it is now; none where there is none.
+    /// The current value; `None` if the row does not exist.
     pub(crate) row: Option<Rc<R>>,
-    /// Whether the rows below have one under this key; none where nobody looked.
+    /// Whether the base rows contain this key; `None` if they were not read.
     pub(crate) below: Option<bool>,
-    /// Whether an operation of this entry wrote it.
     dirty: bool,
-    /// The last operation that touched it, so that each row counts once for each operation.
+    /// The last operation that touched the row, so that it counts once against each operation's budget.
     touched: u64,
 }
 
-/// One table.
 #[derive(Debug)]
 pub(crate) struct TableRows<R: Row> {
     entries: BTreeMap<Bytes, Entry<R>>,
-    /// What stood here before the running operation wrote, oldest first.
+    /// The entries that the current operation replaced, oldest first.
     undo: Vec<(Bytes, Option<Entry<R>>)>,
 }
 
@@ -41,7 +41,7 @@ impl<R: Row> TableRows<R> {
         self.entries.range_mut::<[u8], _>((Bound::Included(key), Bound::Included(key))).next()
     }
 
-    /// What is known of a row, and whether this operation touches it for the first time.
+    /// Returns a cached row, and whether this operation touches it for the first time.
     pub(crate) fn touch(&mut self, key: &[u8], operation: u64) -> Option<(Option<Rc<R>>, bool)> {
         let entry = self.entries.get_mut(key)?;
         let first = entry.touched != operation;
@@ -49,13 +49,13 @@ impl<R: Row> TableRows<R> {
         Some((entry.row.clone(), first))
     }
 
-    /// Remembers what the rows below have.
+    /// Caches the result of a read from the base rows.
     pub(crate) fn remember(&mut self, key: Bytes, row: Option<Rc<R>>, operation: u64) {
         let below = Some(row.is_some());
         self.entries.insert(key, Entry { row, below, dirty: false, touched: operation });
     }
 
-    /// Writes a row, or removes it. Says whether this operation touches it for the first time.
+    /// Writes or deletes a row. Returns whether this operation touches it for the first time.
     pub(crate) fn write(&mut self, key: &[u8], row: Option<Rc<R>>, operation: u64) -> bool {
         let Some((key, entry)) = self.find(key) else {
             let key = Bytes::copy_from_slice(key);
@@ -70,7 +70,7 @@ impl<R: Row> TableRows<R> {
         first
     }
 
-    /// The rows under a prefix that this entry knows of, from a key on, in order.
+    /// The cached rows under `prefix`, starting at `from`, in key order.
     pub(crate) fn known<'a>(
         &'a self,
         prefix: &'a [u8],
@@ -81,22 +81,21 @@ impl<R: Row> TableRows<R> {
             .take_while(move |(key, _)| key.starts_with(prefix))
     }
 
-    /// Whether this entry knows of any row. Most tables have none, and each has code of its own that need not be fetched then.
+    /// Most tables are unused in an entry. Skipping them keeps their monomorphized code out of the instruction cache.
     pub(crate) fn is_used(&self) -> bool {
         !self.entries.is_empty()
     }
 
-    /// Whether this entry knows of a row.
     pub(crate) fn knows(&self, key: &[u8]) -> bool {
         self.entries.contains_key(key)
     }
 
-    /// The running operation is done: what it wrote stays.
-    pub(crate) fn keep(&mut self) {
+    /// Commits the writes of the current operation.
+    pub(crate) fn commit(&mut self) {
         self.undo.clear();
     }
 
-    /// The running operation is refused: what it wrote goes.
+    /// Undoes the writes of the current operation.
     pub(crate) fn roll_back(&mut self) {
         while let Some((key, before)) = self.undo.pop() {
             match before {
@@ -106,9 +105,9 @@ impl<R: Row> TableRows<R> {
         }
     }
 
-    /// What the entry changed, in order of the keys. A row that came and went inside the entry is no change.
+    /// Appends the changed rows in key order, omitting rows that were created and deleted within the entry.
     pub(crate) fn into_effects(self, effects: &mut Vec<(Bytes, Option<Bytes>)>, buffer: &mut Vec<u8>) {
-        assert!(self.undo.is_empty(), "an operation is kept or rolled back before its entry ends");
+        assert!(self.undo.is_empty(), "every operation is committed or rolled back before the entry ends");
         for (key, entry) in self.entries {
             match entry.row {
                 _ if !entry.dirty => {}

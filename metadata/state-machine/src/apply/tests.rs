@@ -1,4 +1,4 @@
-//! The function under test: a laboratory with six drives and two sessions, and after every entry all invariants.
+//! The test harness: six drives and two sessions, with all invariants checked after every entry.
 
 mod accidents;
 mod capacity;
@@ -39,13 +39,11 @@ use crate::source::MapRows;
 
 pub(super) const NODE: NodeId = NodeId(0x0A);
 pub(super) const VOTER: u64 = 1;
-/// The gateway's session.
 pub(super) const GATE: SessionId = SessionId(0x6A);
-/// The repair daemon's session.
 pub(super) const REPAIR: SessionId = SessionId(0x4E);
 pub(super) const DRIVES: u64 = 6;
 
-/// Rows, and a log that grows.
+/// In-memory rows and the current log index.
 #[derive(Clone)]
 pub(super) struct Lab {
     pub(super) rows: MapRows,
@@ -59,7 +57,7 @@ impl Lab {
         Self { rows: MapRows::default(), index: LogIndex(0), numbers: BTreeMap::new(), counter: 0 }
     }
 
-    /// Six drives, 2+1 stripes for brevity, two sessions, one bucket.
+    /// A cluster with six drives, two sessions and one bucket. The tests use 2+1 stripes.
     pub(super) fn formed() -> (Self, BucketId) {
         let mut lab = Self::empty();
         assert_eq!(lab.alone(form()), Outcome::Done);
@@ -78,13 +76,13 @@ impl Lab {
         }
     }
 
-    /// Applies an entry twice, compares, takes its effects over and checks every invariant.
+    /// Applies an entry twice to check determinism, commits its effects and checks all invariants.
     pub(super) fn entry(&mut self, proposals: Vec<Proposal>) -> Vec<Vec<Outcome>> {
         self.index.0 += 1;
         let batch = Batch { function: FUNCTION_VERSION, time: self.time(), proposals, sure: None };
         assert_eq!(Batch::decode(&batch.encode()).unwrap(), batch);
         let applied = apply(&self.rows, self.index, &batch).unwrap();
-        assert_eq!(applied, apply(&self.rows.clone(), self.index, &batch).unwrap(), "the function is one");
+        assert_eq!(applied, apply(&self.rows.clone(), self.index, &batch).unwrap(), "apply must be deterministic");
         self.rows.apply(applied.effects);
         let violations = check(&self.rows).unwrap();
         assert!(violations.is_empty(), "after {:?}:\n{}", batch.proposals, lines(&violations));
@@ -97,7 +95,7 @@ impl Lab {
         WallTime(1_700_000_000_000 + self.index.0 * 1000)
     }
 
-    /// Applies one operation alone, without a look at all rows afterwards, and says how many rows and bytes it touched.
+    /// Applies one operation without checking invariants. Also returns the rows and bytes that it touched.
     pub(super) fn measured(&mut self, session: SessionId, operation: Operation) -> (Outcome, (usize, usize)) {
         let proposal = Proposal { request: Some(self.request(session)), operations: vec![operation], authors: None };
         self.index.0 += 1;
@@ -133,7 +131,7 @@ impl Lab {
         ChosenPart { number, version: VersionId { index: self.index, ordinal: 1 } }
     }
 
-    /// A part whose bytes stand in the metadata.
+    /// Puts an inline part.
     pub(super) fn part_here(
         &mut self,
         bucket: BucketId,
@@ -150,7 +148,7 @@ impl Lab {
         ChosenPart { number, version: VersionId { index: self.index, ordinal: 0 } }
     }
 
-    /// What needs no session.
+    /// Applies an operation without a session.
     pub(super) fn alone(&mut self, operation: Operation) -> Outcome {
         self.entry(vec![Proposal { request: None, operations: vec![operation], authors: None }]).remove(0).remove(0)
     }
@@ -161,7 +159,6 @@ impl Lab {
         RequestId { session, number: *number, lowest_unanswered: *number }
     }
 
-    /// One request of a session.
     pub(super) fn propose(&mut self, session: SessionId, operations: Vec<Operation>) -> Vec<Outcome> {
         let request = Some(self.request(session));
         self.entry(vec![Proposal { request, operations, authors: None }]).remove(0)
@@ -202,7 +199,6 @@ impl Lab {
         self.one(REPAIR, Operation::SetDriveState { drive: DriveId(drive), from, to })
     }
 
-    /// Everything that is garbage now.
     pub(super) fn garbage(&self) -> Vec<crate::rows::garbage::GarbageKey> {
         let mut keys = Vec::new();
         crate::rows::garbage::GarbageRow::scan(&self.rows, &[Table::Garbage as u8], |key, _| {
@@ -213,7 +209,7 @@ impl Lab {
         keys
     }
 
-    /// Lets every session and the voter pass everything until now, so that all garbage is due.
+    /// Advances all read watermarks and the voter's checkpoint, so that all garbage is due.
     pub(super) fn pass(&mut self) {
         let index = self.index;
         for session in [GATE, REPAIR] {
@@ -250,7 +246,7 @@ pub(super) fn key(key: &str) -> ObjectKey {
     ObjectKey::new(key).unwrap()
 }
 
-/// How long each extent of these tests is.
+/// The length of each test extent.
 pub(super) const LENGTH: u32 = 100;
 
 pub(super) fn shape() -> StripeShape {
@@ -267,7 +263,7 @@ pub(super) fn make_on(stripe: StripeId, drives: &[u64]) -> Operation {
     Operation::MakeStripe { id: stripe, shape: shape(), positions }
 }
 
-/// A stripe, what is put into it, and its end.
+/// Wraps operations in `CreateStripe` and `FinalizeStripe`.
 pub(super) fn packed(stripe: StripeId, between: Vec<Operation>) -> Vec<Operation> {
     let mut operations = vec![make(stripe)];
     operations.extend(between);
@@ -329,7 +325,6 @@ pub(super) fn delete_version(bucket: BucketId, name: &str, version: VersionChoic
     Operation::DeleteObject { bucket, key: key(name), version, conditions: Conditions::default(), bypass: None }
 }
 
-/// The tags of what is uploaded in parts.
 pub(super) fn tags_of_uploads() -> Option<Vec<(String, String)>> {
     Some(vec![("how".into(), "in parts".into())])
 }
@@ -394,7 +389,6 @@ pub(super) fn page(manifest: ManifestId, page: u32, extents: Vec<NewExtent>) -> 
     Operation::AddManifestPage { manifest, page, extents, profile: ProfileId::STANDARD }
 }
 
-/// The refusal, where there is one.
 pub(super) fn refusal(outcome: &Outcome) -> Option<&Refusal> {
     match outcome {
         Outcome::Refused(refusal) => Some(refusal),

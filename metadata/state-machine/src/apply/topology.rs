@@ -1,4 +1,4 @@
-//! Drives, their states, and what voters report.
+//! Drive registration and states, and checkpoint reports of voters.
 //!
 //! ```text
 //! (unknown) --RegisterDrives--> Active <----> Draining
@@ -8,10 +8,11 @@
 //!                                Lost <----------+-------- holds no chunk ----/
 //! ```
 //!
-//! A lost drive may come back: what its stripes still name was never given up, and to have declared intact drives lost
-//! must not be what loses their data. What was given up meanwhile, positions rebuilt elsewhere and garbage counted as
-//! collected without a delete, is named by no row any more, and the census condemns it. From `Removed` no road leads back,
-//! and none leads there from `Active`, so that no writer still believes in the drive.
+//! A lost drive can become active again, so that wrongly declaring intact drives lost does not destroy their data. Its
+//! chunks that were rebuilt elsewhere or collected in the meantime are orphans, and the reconciliation scan condemns
+//! them.
+//!
+//! `Removed` is final. It cannot be reached directly from `Active`, so no writer is still using the drive.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -28,13 +29,13 @@ use crate::rows::profile::{ProfileId, ProfileRow};
 use crate::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeDriveRow, NodeRow, VoterRow};
 use crate::source::RowSource;
 
-/// The most drives in one operation, and the most that STANDARD is followed for.
+/// The maximum number of drives in one operation, and the most that are counted when STANDARD is adapted.
 pub(crate) const DRIVES_MAX: usize = 1024;
 
-/// The longest zone or label, in bytes.
+/// The limit for zone names, drive labels and addresses.
 pub(crate) const NAME_BYTES_MAX: usize = 512;
 
-/// Writes new drives, active and empty. A drive that is there already, active and of the same node, stays as it is.
+/// Adds active, empty drives. A drive that is already active on the same node is skipped.
 pub(crate) fn add_drives<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -43,11 +44,11 @@ pub(crate) fn add_drives<S: RowSource + ?Sized>(
 ) -> Result<(), Stop> {
     let ids: BTreeSet<DriveId> = drives.iter().map(|drive| drive.id).collect();
     if ids.len() != drives.len() || drives.len() > DRIVES_MAX {
-        return Err(malformed("a drive is named twice, or there are too many"));
+        return Err(malformed("duplicate drive or too many drives"));
     }
     for drive in drives {
         if drive.weight == 0 || drive.label.len() > NAME_BYTES_MAX {
-            return Err(malformed("a drive without weight, or with too long a label"));
+            return Err(malformed("a drive has zero weight or its label is too long"));
         }
         match rows.get::<DriveRow>(&drive.id)? {
             Some(row) if row.node == node && row.state == DriveState::Active => continue,
@@ -82,7 +83,7 @@ pub(crate) fn register_drives<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-/// Runs `change`, which adds drives, and lets STANDARD follow them if it still does.
+/// Runs `change`, which adds drives, and then adapts STANDARD to the new drive count if it is still adaptive.
 pub(crate) fn following_standard<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     change: impl FnOnce(&mut Transaction<'_, S>) -> Result<(), Stop>,
@@ -96,7 +97,7 @@ pub(crate) fn following_standard<S: RowSource + ?Sized>(
     Ok(())
 }
 
-/// STANDARD, if it still follows the drives: until the first bucket, and unless somebody chose otherwise.
+/// Returns STANDARD if it is still adaptive: no bucket was ever created, and no other geometry was chosen.
 fn standard_follows<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<Option<Rc<ProfileRow>>, Stop> {
     if rows.must::<ClusterRow>(&())?.buckets_made > 0 {
         return Ok(None);
@@ -133,13 +134,13 @@ pub(crate) fn set_drive_state<S: RowSource + ?Sized>(
             }
             rows.remove::<NodeDriveRow>(&(row.node, drive))?;
         }
-        _ => return Err(malformed("no road leads from that state to the other")),
+        _ => return Err(malformed("this drive state transition is not allowed")),
     }
     rows.put_at(&key, DriveRow { state: to, since: context.index, changed: context.time, ..(*row).clone() })?;
     Ok(Outcome::Done)
 }
 
-/// What its rows and stripes say of the drive stays: only the way to it changes.
+/// Changes only the drive's node. Its ledger and the stripes on it are unaffected.
 pub(crate) fn move_drive<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     DriveMove { drive, from, to }: DriveMove,
@@ -179,7 +180,6 @@ pub(crate) fn set_location<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-/// A voter of whom no run is known.
 pub(crate) const NOTHING_REPORTED: VoterRow = VoterRow { run_index: LogIndex(0), node: None };
 
 pub(crate) fn report_run<S: RowSource + ?Sized>(
@@ -189,7 +189,7 @@ pub(crate) fn report_run<S: RowSource + ?Sized>(
     index: LogIndex,
 ) -> Result<Outcome, Stop> {
     if index >= context.index {
-        return Err(malformed("a run that contains the future"));
+        return Err(malformed("the checkpoint index is ahead of the log"));
     }
     let nodes = rows.all::<NodeRow>(&[Table::Node as u8])?;
     if !nodes.iter().any(|(_, node)| node.voter == Some(voter)) {

@@ -1,15 +1,14 @@
-//! What the operations of one entry read and write: the rows below, and over them what earlier operations of the same
-//! entry changed.
+//! The transaction of one entry: the base rows, overlaid with the changes of the entry's earlier operations.
 //!
 //! ```text
-//! operation 1   reads, writes -> kept
-//! operation 2   reads, writes, refused -> its writes are rolled back, whatever they were
-//! operation 3   sees what 1 wrote, and nothing of 2
-//! end           every changed row is encoded once, in order of the keys
+//! operation 1   reads, writes -> committed
+//! operation 2   reads, writes, rejected -> rolled back
+//! operation 3   sees the writes of 1, but not of 2
+//! end           each changed row is encoded once, in key order
 //! ```
 //!
-//! Every distinct row that an operation touches is counted, and what it writes is weighed. The one that passes a bound
-//! is refused there, so no operation can be larger than invariant 13 allows, and none can have half of its effects.
+//! The rows and bytes that an operation touches count against its budget (invariant 13). An operation that exceeds it
+//! is rejected and rolled back.
 
 use core::ops::ControlFlow;
 use std::rc::Rc;
@@ -40,12 +39,12 @@ use crate::rows::topology::{DriveLedgerRow, DriveRow, NodeDriveRow, NodeRow, Vot
 use crate::rows::upload::{BucketUploadsRow, PartRow, UploadLedgerRow, UploadRetirementRow, UploadRow};
 use crate::source::{RowError, RowSource};
 
-/// Why an operation goes no further.
+/// Why an operation is aborted.
 #[derive(Debug)]
 pub(crate) enum Stop {
-    /// It has no effect, and its proposer is told why.
+    /// The operation is rolled back and its proposer gets the rejection.
     Refused(Refusal),
-    /// The whole entry stops: the node cannot go on with these rows.
+    /// The entry fails and the node must stop.
     Rows(RowError),
 }
 
@@ -61,17 +60,17 @@ impl From<RowError> for Stop {
     }
 }
 
-/// A refusal of what no well-behaved caller proposes.
+/// Rejects an invalid operation.
 pub(crate) fn malformed(reason: &'static str) -> Stop {
     Stop::Refused(Refusal::Malformed { reason: reason.into() })
 }
 
-/// A refusal for want of something.
+/// Rejects an operation that names a nonexistent entity.
 pub(crate) fn unknown(what: &'static str) -> Stop {
     Stop::Refused(Refusal::Unknown { what: what.into() })
 }
 
-/// A row whose table a transaction holds.
+/// Maps a row type to its table in a transaction.
 pub(crate) trait Tabled: Row {
     fn of(tables: &Tables) -> &TableRows<Self>;
     fn of_mut(tables: &mut Tables) -> &mut TableRows<Self>;
@@ -79,7 +78,7 @@ pub(crate) trait Tabled: Row {
 
 macro_rules! tables {
     ($($table:ident: $row:ty,)*) => {
-        /// All tables, in order of their first bytes.
+        /// All tables, in order of their key prefix.
         #[derive(Debug, Default)]
         pub(crate) struct Tables {
             $($table: TableRows<$row>,)*
@@ -96,9 +95,9 @@ macro_rules! tables {
         })*
 
         impl Tables {
-            fn keep(&mut self) {
+            fn commit(&mut self) {
                 $(if self.$table.is_used() {
-                    self.$table.keep();
+                    self.$table.commit();
                 })*
             }
 
@@ -128,7 +127,7 @@ tables! {
     access_keys: AccessKeyRow,
     voters: VoterRow,
     spent_writes: SpentWriteRow,
-    repair_wishes: RepairWishesRow,
+    repair_settings: RepairWishesRow,
     bucket_names: BucketNameRow,
     buckets: BucketRow,
     bucket_ledgers: BucketLedgerRow,
@@ -145,9 +144,9 @@ tables! {
     manifest_parts: ManifestPartsRow,
     extents: ExtentRow,
     stripes: StripeRow,
-    stripe_lives: StripeLiveRow,
-    here: HereRow,
-    here_ledger: HereLedgerRow,
+    stripe_live: StripeLiveRow,
+    inline_extents: HereRow,
+    inline_ledger: HereLedgerRow,
     garbage: GarbageRow,
     retirements: RetirementRow,
     upload_retirements: UploadRetirementRow,
@@ -158,14 +157,13 @@ tables! {
     owners: OwnerRow,
 }
 
-/// The rows as the operations of one entry see them.
 pub(crate) struct Transaction<'a, S: RowSource + ?Sized> {
     below: &'a S,
     tables: Tables,
     operation: u64,
     rows: usize,
     bytes: usize,
-    /// Where keys are written before they are looked up: most lookups find what is known and keep nothing.
+    /// A reusable key buffer. Most lookups hit the cache and need no allocation.
     key: Vec<u8>,
 }
 
@@ -174,24 +172,24 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
         Self { below, tables: Tables::default(), operation: 1, rows: 0, bytes: 0, key: Vec::new() }
     }
 
-    /// Begins the next operation: what it touches is counted from zero.
+    /// Starts the next operation with a fresh budget.
     pub(crate) fn begin(&mut self) {
         self.operation += 1;
         self.rows = 0;
         self.bytes = 0;
     }
 
-    /// The operation is done: its effects stay.
-    pub(crate) fn keep(&mut self) {
-        self.tables.keep();
+    /// Commits the current operation.
+    pub(crate) fn commit(&mut self) {
+        self.tables.commit();
     }
 
-    /// The operation is refused: its effects go.
+    /// Undoes the current operation.
     pub(crate) fn roll_back(&mut self) {
         self.tables.roll_back();
     }
 
-    /// Whether this operation may still touch so many rows and bytes. Work that can be done in steps asks, and stops.
+    /// Whether the operation may touch this many more rows and bytes. Incremental work uses this to stop in time.
     pub(crate) fn has_room(&self, rows: usize, bytes: usize) -> bool {
         self.rows + rows <= OPERATION_ROWS_MAX && self.bytes + bytes <= OPERATION_BYTES_MAX
     }
@@ -211,7 +209,7 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
         Ok(())
     }
 
-    /// Calls with the bytes of a key, which are written to a buffer that is used again.
+    /// Encodes `key` into the reusable buffer and passes it to `call`.
     fn with_key<R: Row, T>(&mut self, key: &R::Key, call: impl FnOnce(&mut Self, &[u8]) -> T) -> T {
         let mut bytes = core::mem::take(&mut self.key);
         bytes.clear();
@@ -222,17 +220,16 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
         result
     }
 
-    /// A row.
     pub(crate) fn get<R: Tabled>(&mut self, key: &R::Key) -> Result<Option<Rc<R>>, Stop> {
         self.with_key::<R, _>(key, |rows, key| rows.get_at(key))
     }
 
-    /// A row that must be there because another one says so. That it is not is damage, and no refusal.
+    /// Reads a row that another row references. Its absence is corruption, not a rejection.
     pub(crate) fn must<R: Tabled>(&mut self, key: &R::Key) -> Result<Rc<R>, Stop> {
         self.with_key::<R, _>(key, |rows, key| rows.get_at(key)?.ok_or_else(|| Stop::Rows(RowError::missing::<R>(key))))
     }
 
-    /// A row by its whole key.
+    /// Reads a row by its encoded key.
     pub(crate) fn get_at<R: Tabled>(&mut self, key: &[u8]) -> Result<Option<Rc<R>>, Stop> {
         if let Some((row, first)) = R::of_mut(&mut self.tables).touch(key, self.operation) {
             if first {
@@ -248,43 +245,40 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
         Ok(row)
     }
 
-    /// Writes a row.
     pub(crate) fn put<R: Tabled>(&mut self, key: &R::Key, row: R) -> Result<(), Stop> {
         self.with_key::<R, _>(key, |rows, key| rows.put_at(key, row))
     }
 
-    /// Writes a row by its whole key.
+    /// Writes a row by its encoded key.
     pub(crate) fn put_at<R: Tabled>(&mut self, key: &[u8], row: R) -> Result<(), Stop> {
         let bytes = key.len() + row.weight();
         let first = R::of_mut(&mut self.tables).write(key, Some(Rc::new(row)), self.operation);
         self.count(usize::from(first), bytes)
     }
 
-    /// Removes a row.
     pub(crate) fn remove<R: Tabled>(&mut self, key: &R::Key) -> Result<(), Stop> {
         self.with_key::<R, _>(key, |rows, key| rows.remove_at::<R>(key))
     }
 
-    /// Removes a row by its whole key.
+    /// Removes a row by its encoded key.
     pub(crate) fn remove_at<R: Tabled>(&mut self, key: &[u8]) -> Result<(), Stop> {
         let first = R::of_mut(&mut self.tables).write(key, None, self.operation);
         self.count(usize::from(first), key.len())
     }
 
-    /// All rows under a prefix, in order of their keys. If one operation may not read them all, it is refused as too large:
-    /// a decision about all rows is never made from some of them.
+    /// All rows under a prefix, in key order. If they exceed the budget, the operation is rejected instead of seeing
+    /// only some of them.
     pub(crate) fn all<R: Tabled>(&mut self, prefix: &[u8]) -> Result<Vec<(Bytes, Rc<R>)>, Stop> {
         self.first(prefix, OPERATION_ROWS_MAX + 1)
     }
 
-    /// The first rows under a prefix, in order of their keys, at most so many.
+    /// The first `limit` rows under a prefix, in key order.
     pub(crate) fn first<R: Tabled>(&mut self, prefix: &[u8], limit: usize) -> Result<Vec<(Bytes, Rc<R>)>, Stop> {
         self.first_from(prefix, prefix, limit)
     }
 
-    /// The first rows under a prefix whose keys are not less than `from`. Rows that went before a scan's beginning cost it
-    /// nothing, while those behind it are passed one by one, here and in the rows below: who removes rows in order says
-    /// where it stands.
+    /// Like [`Self::first`], starting at `from`. A scan steps over each deleted row after its start, so a caller that
+    /// deletes rows in order should pass its position.
     pub(crate) fn first_from<R: Tabled>(
         &mut self,
         prefix: &[u8],
@@ -296,7 +290,7 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
             self.count(1, value.len())?;
             R::of_mut(&mut self.tables).remember(key, Some(row), self.operation);
         }
-        // Everything below that could be among the first is known by now, so what is known is the answer.
+        // Every base row that could be in the result is now cached.
         let page: Vec<(Bytes, Rc<R>)> = R::of(&self.tables)
             .known(prefix, from)
             .filter_map(|(key, entry)| Some((key.clone(), entry.row.clone()?)))
@@ -311,7 +305,7 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
         Ok(page)
     }
 
-    /// The keys of at most so many rows under a prefix, in no particular order: for removing what nobody looks at.
+    /// Up to `limit` keys under a prefix, in no particular order. Used to delete rows without decoding them.
     pub(crate) fn keys<R: Tabled>(&mut self, prefix: &[u8], limit: usize) -> Result<Vec<Bytes>, Stop> {
         let living = R::of(&self.tables).known(prefix, prefix).filter(|(_, entry)| entry.row.is_some());
         let mut keys: Vec<Bytes> = living.map(|(key, _)| key.clone()).take(limit).collect();
@@ -320,7 +314,7 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
         Ok(keys)
     }
 
-    /// The first rows below under a prefix, from a key on, that this entry does not know of, at most so many.
+    /// The first `limit` base rows under a prefix, starting at `from`, that are not cached.
     fn below_unknown<R: Tabled, V>(
         &self,
         prefix: &[u8],
@@ -328,8 +322,8 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
         limit: usize,
         value_of: impl Fn(&Bytes) -> V,
     ) -> Result<Vec<(Bytes, V)>, Stop> {
-        assert_eq!(prefix.first(), Some(&(R::TABLE as u8)), "a scan stays inside its table");
-        assert!(from.starts_with(prefix), "a scan begins under its prefix");
+        assert_eq!(prefix.first(), Some(&(R::TABLE as u8)), "the scan prefix must start with the table byte");
+        assert!(from.starts_with(prefix), "the scan must start under its prefix");
         let mut found = Vec::new();
         if limit == 0 {
             return Ok(found);
@@ -344,10 +338,10 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
         Ok(found)
     }
 
-    /// What the entry changed, in order of the keys.
+    /// The rows that the entry changed, in key order.
     pub(crate) fn into_effects(self) -> Vec<(Bytes, Option<Bytes>)> {
         let effects = self.tables.into_effects();
-        assert!(effects.is_sorted_by(|a, b| a.0 < b.0), "tables are in order of their first bytes");
+        assert!(effects.is_sorted_by(|a, b| a.0 < b.0), "tables must be listed in order of their key prefix");
         effects
     }
 }

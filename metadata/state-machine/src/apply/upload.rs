@@ -1,13 +1,13 @@
-//! Multipart uploads: begun, filled, completed or aborted, taken away.
+//! Multipart uploads.
 //!
 //! ```text
 //! (absent) --CreateUpload--> open --AddPartsPage*, CompleteUpload--> version + retiring --RetireUpload*--> (absent)
 //!                              \-------------AbortUpload-----------------^
 //! ```
 //!
-//! A completion fills a manifest beside the upload, counting each part's content once more, and only its last operation
-//! ends the upload. So whatever happens to whoever completes it, the upload is as it was; and two who complete it at once
-//! make one version: the second finds no upload.
+//! A completion builds a separate manifest with its own references to the parts, and only its last operation ends the
+//! upload. If the gateway fails earlier, the upload is unchanged. Of two concurrent completions, the second finds no
+//! upload, so only one version is created.
 
 use cairn_core::units::{MANIFEST_PAGE_PARTS_MAX, OBJECT_BYTES_MAX, PARTS_MAX, PUT_BYTES_MAX};
 use cairn_core::{BucketId, ObjectKey, SessionId};
@@ -30,7 +30,7 @@ use crate::rows::upload::{
 };
 use crate::source::RowSource;
 
-/// More bytes than a part's row and a retirement's have together: what a step of a retirement keeps for itself.
+/// An upper bound for a part row plus the retirement row, reserved from the budget of each retirement step.
 const PART_ROW_BYTES_MAX: usize = 2048;
 
 pub(crate) fn create<S: RowSource + ?Sized>(
@@ -41,22 +41,22 @@ pub(crate) fn create<S: RowSource + ?Sized>(
     row: UploadRow,
 ) -> Result<Outcome, Stop> {
     if row.initiator.is_empty() || row.initiator.len() > ACCESS_KEY_ID_BYTES_MAX {
-        return Err(malformed("the initiator's access key is empty or too long"));
+        return Err(malformed("the initiator id is empty or too long"));
     }
     let in_bucket = rows.get::<BucketRow>(&bucket)?.ok_or(Refusal::NoSuchBucket)?;
     if row.lock.is_some() && in_bucket.lock.is_none() {
         return Err(Refusal::NoLock.into());
     }
     if row.encryption.as_ref().is_some_and(|encryption| !encryption.is_sound()) {
-        return Err(malformed("no encryption that a version has"));
+        return Err(malformed("invalid object encryption"));
     }
-    // The version that this operation does not make is free to name the upload.
+    // This operation creates no version, so its version id can identify the upload.
     let upload = UploadId(context.version());
-    // Weighed as what it becomes, so that whatever can be begun can be completed.
+    // Check the size of the final attributes now, so that every accepted upload can be completed.
     let longest = Checksum { kind: ChecksumKind::Sha256, digest: vec![0; DIGEST_BYTES_MAX], parts: Some(PARTS_MAX) };
     let etag = Etag { md5: [0; 16], parts: Some(PARTS_MAX) };
     if attributes(&row, 0, etag, Some(longest), upload).weight() > object::ATTRIBUTES_BYTES_MAX {
-        return Err(malformed("more attributes than a version holds"));
+        return Err(malformed("the object attributes are too large"));
     }
     rows.put(&(bucket, key.clone(), upload), row)?;
     rows.put(&upload, UploadLedgerRow::default())?;
@@ -67,7 +67,7 @@ pub(crate) fn create<S: RowSource + ?Sized>(
     Ok(Outcome::UploadCreated(upload))
 }
 
-#[expect(clippy::too_many_arguments, reason = "an operation's fields, each of a type of its own")]
+#[expect(clippy::too_many_arguments, reason = "the fields of one operation, all of distinct types")]
 pub(crate) fn put_part<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -83,20 +83,20 @@ pub(crate) fn put_part<S: RowSource + ?Sized>(
         return Err(malformed("parts are numbered from 1 to 10,000"));
     }
     if size > PUT_BYTES_MAX {
-        return Err(malformed("longer than any part"));
+        return Err(malformed("the maximum part size is exceeded"));
     }
     if checksum.is_some_and(|checksum| checksum.digest.len() > DIGEST_BYTES_MAX) {
-        return Err(malformed("longer than any digest"));
+        return Err(malformed("the checksum digest is too long"));
     }
     if let NewContent::Shared { range: None, .. } = new {
-        return Err(malformed("a part names the bytes that it shares"));
+        return Err(malformed("a copied part must specify a byte range"));
     }
     let profile = open(rows, bucket, key, upload)?.profile;
     alive(rows, session)?;
     let owner = Owner { bucket, key, version: None, part: Some(number) };
     let (content, bytes) = content::take_over(rows, context, profile, owner, new, None, session)?;
     if bytes != size {
-        return Err(malformed("the size is not that of the bytes"));
+        return Err(malformed("the size does not match the content"));
     }
     let mut ledger = *rows.must::<UploadLedgerRow>(&upload)?;
     let mut of_bucket = *rows.must::<BucketUploadsRow>(&bucket)?;
@@ -143,7 +143,7 @@ pub(crate) fn add_parts_page<S: RowSource + ?Sized>(
 ) -> Result<Outcome, Stop> {
     context.manifest_stands(id)?;
     if chosen.is_empty() || chosen.len() > MANIFEST_PAGE_PARTS_MAX {
-        return Err(malformed("a page without parts, or with too many"));
+        return Err(malformed("the page has no parts or too many"));
     }
     judge_write(rows, id.0)?;
     open(rows, bucket, key, upload)?;
@@ -163,7 +163,7 @@ pub(crate) fn add_parts_page<S: RowSource + ?Sized>(
     let mut parts = Vec::with_capacity(chosen.len());
     for &ChosenPart { number, version } in chosen {
         if number <= of.last {
-            return Err(malformed("parts come in the order of their numbers"));
+            return Err(malformed("part numbers must be ascending"));
         }
         let part = rows.get::<PartRow>(&(upload, number))?.filter(|part| part.version == version);
         let part = part.ok_or(Refusal::PartChanged { number })?;
@@ -174,14 +174,14 @@ pub(crate) fn add_parts_page<S: RowSource + ?Sized>(
         parts.push(PartOfObject { number, size, checksum, content });
     }
     if total > OBJECT_BYTES_MAX {
-        return Err(malformed("longer than any object"));
+        return Err(malformed("the maximum object size is exceeded"));
     }
     rows.put(&(id, page), ManifestPartsRow { offset: head.bytes, parts })?;
     rows.put(&id, ManifestRow { pages: page + 1, bytes: total, parts: Some(of), ..head })?;
     Ok(Outcome::Done)
 }
 
-#[expect(clippy::too_many_arguments, reason = "an operation's fields, each of a type of its own")]
+#[expect(clippy::too_many_arguments, reason = "the fields of one operation, all of distinct types")]
 pub(crate) fn complete<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -196,14 +196,14 @@ pub(crate) fn complete<S: RowSource + ?Sized>(
     let row = open(rows, bucket, key, upload)?;
     let head = rows.get::<ManifestRow>(&id)?.ok_or_else(|| unknown("manifest"))?;
     let of = head.parts.filter(|of| of.upload == upload);
-    let of = of.ok_or_else(|| malformed("the manifest is not of this upload's parts"))?;
+    let of = of.ok_or_else(|| malformed("the manifest does not list this upload's parts"))?;
     if let Some(replacing) = rows.must::<UploadLedgerRow>(&upload)?.replaced
         && replacing.version > of.since
     {
         return Err(Refusal::PartChanged { number: replacing.number }.into());
     }
     if checksum.is_some_and(|checksum| checksum.digest.len() > DIGEST_BYTES_MAX) {
-        return Err(malformed("longer than any digest"));
+        return Err(malformed("the checksum digest is too long"));
     }
     let attributes = attributes(&row, head.bytes, etag, checksum.cloned(), upload);
     let content = NewContent::Manifest(id);
@@ -212,8 +212,8 @@ pub(crate) fn complete<S: RowSource + ?Sized>(
     Ok(outcome)
 }
 
-/// Takes away as many parts as one operation may; one that names much may lose its first extents before the others. The
-/// last part takes the retirement with it.
+/// Releases as many parts as the operation's budget allows, possibly stopping inside a part. Deletes the retirement row
+/// when no part is left.
 pub(crate) fn retire<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -246,7 +246,7 @@ pub(crate) fn retire<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-/// Adds a page of extents that a version has already to a pending manifest.
+/// Appends a page that references a range of an existing version.
 pub(crate) fn add_shared_page<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -259,7 +259,7 @@ pub(crate) fn add_shared_page<S: RowSource + ?Sized>(
     manifest::add_shared_page(rows, context, id, page, &source, content::inside(range, bytes)?)
 }
 
-/// An upload that takes parts.
+/// Reads an upload that is in progress.
 fn open<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     bucket: BucketId,
@@ -271,7 +271,7 @@ fn open<S: RowSource + ?Sized>(
     row.ok_or_else(|| Refusal::NoSuchUpload.into())
 }
 
-/// Nobody finds the upload any more; its parts are taken away later.
+/// Deletes the upload and queues its parts for retirement.
 fn end<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     bucket: BucketId,

@@ -1,4 +1,4 @@
-//! What balances passes, in steps of any size; each count that is wrong is found, and named.
+//! The audit accepts consistent rows at any step size and identifies each incorrect count.
 
 use cairn_core::{ExtentId, StripeId};
 
@@ -14,7 +14,7 @@ pub(crate) fn audit(rows: &MapRows, step: usize) -> Balance {
 }
 
 #[test]
-fn what_balances_passes_in_steps_of_any_size() {
+fn consistent_rows_pass_at_any_step_size() {
     let rows = whole();
     let balance = audit(&rows, 1);
     assert_eq!(balance.imbalances, []);
@@ -29,7 +29,7 @@ fn what_balances_passes_in_steps_of_any_size() {
 }
 
 #[test]
-fn each_count_that_is_wrong_is_found_and_named() {
+fn each_wrong_count_is_reported() {
     let extent = ExtentId { write: write(1), ordinal: 0 };
     let stripe = StripeId(write(1));
     let row = move |references| {
@@ -52,7 +52,7 @@ fn each_count_that_is_wrong_is_found_and_named() {
                 put(rows, &DriveId(1), ledger);
             }),
         ),
-        ("what stands in the metadata", Box::new(|rows| put(rows, &(), HereLedgerRow { extents: 1, bytes: 1 }))),
+        ("inline extents", Box::new(|rows| put(rows, &(), HereLedgerRow { extents: 1, bytes: 1 }))),
         ("references to extent", Box::new(move |rows| put(rows, &extent, row(2)))),
         ("references to extent", Box::new(move |rows| rows.apply([(ExtentRow::key(&extent), None)]))),
         (
@@ -60,7 +60,7 @@ fn each_count_that_is_wrong_is_found_and_named() {
             Box::new(|rows| put(rows, &key("a"), object(7, 10, Content::Manifest(ManifestId(write(4)))))),
         ),
         ("extents in stripe", Box::new(move |rows| put(rows, &stripe, StripeLiveRow { extents: 2, bytes: 10 }))),
-        ("bytes that live in stripe", Box::new(move |rows| put(rows, &stripe, StripeLiveRow { extents: 1, bytes: 9 }))),
+        ("live bytes in stripe", Box::new(move |rows| put(rows, &stripe, StripeLiveRow { extents: 1, bytes: 9 }))),
         (
             "version",
             Box::new(move |rows| {
@@ -88,7 +88,7 @@ fn each_count_that_is_wrong_is_found_and_named() {
 }
 
 #[test]
-fn of_thousands_that_are_counted_only_the_wrong_one_is_named() {
+fn only_the_wrong_count_among_thousands_is_reported() {
     let mut rows = whole();
     let extent = |n: u64| ExtentId { write: write(100 + n), ordinal: 7 };
     for n in 0..3000 {

@@ -1,4 +1,4 @@
-//! What versions and manifests refer to is there, is counted, and nothing else is.
+//! Checks that referenced extents and manifests exist and have correct reference counts.
 
 use std::collections::BTreeMap;
 
@@ -18,13 +18,13 @@ fn ranges(rows: &Loaded) -> impl Iterator<Item = &ExtentRange> {
     direct.chain(rows.pages.values().map(|page| &page.ranges)).flatten()
 }
 
-/// Each range lies inside an extent that is there; the ranges of a version are as long as it.
+/// Each range is within an existing extent, and a version's content matches its size.
 pub(super) fn ranges_lie_in_extents(rows: &Loaded, found: &mut Vec<String>) {
     for range in ranges(rows) {
         match rows.extents.get(&range.extent) {
-            None => found.push(format!("{:?} is referred to and not there", range.extent)),
+            None => found.push(format!("{:?} is referenced but does not exist", range.extent)),
             Some(row) if range.offset.checked_add(range.length).is_none_or(|end| end > row.length) => {
-                found.push(format!("a range of {:?} lies outside it", range.extent));
+                found.push(format!("a range exceeds the bounds of {:?}", range.extent));
             }
             Some(_) => {}
         }
@@ -33,7 +33,7 @@ pub(super) fn ranges_lie_in_extents(rows: &Loaded, found: &mut Vec<String>) {
         if let Content::Ranges(ranges) = content
             && ranges.len() > VERSION_RANGES_MAX
         {
-            found.push(format!("{} ranges where {VERSION_RANGES_MAX} may be", ranges.len()));
+            found.push(format!("{} ranges exceed the limit of {VERSION_RANGES_MAX}", ranges.len()));
         }
     }
     for (_, row) in rows.versions() {
@@ -45,7 +45,7 @@ pub(super) fn ranges_lie_in_extents(rows: &Loaded, found: &mut Vec<String>) {
     }
 }
 
-/// Each extent lies inside a stripe that is there, or has its bytes and their hash.
+/// Each extent is within an existing stripe, or is inline with a matching hash.
 pub(super) fn extents_lie_in_stripes(rows: &Loaded, found: &mut Vec<String>) {
     for (id, extent) in &rows.extents {
         let right = match &extent.place {
@@ -58,12 +58,12 @@ pub(super) fn extents_lie_in_stripes(rows: &Loaded, found: &mut Vec<String>) {
                 .is_some_and(|stripe| offset + u64::from(extent.length) <= stripe.shape.data_bytes()),
         };
         if !right {
-            found.push(format!("{id:?} is not where its row says: {:?}", extent.place));
+            found.push(format!("{id:?} has an invalid location: {:?}", extent.place));
         }
     }
 }
 
-/// Each extent counts the ranges that name it, each manifest what refers to it.
+/// The reference counts of extents and manifests are correct.
 pub(super) fn references_balance(rows: &Loaded, found: &mut Vec<String>) {
     let mut extents: BTreeMap<ExtentId, u32> = BTreeMap::new();
     for range in ranges(rows) {
@@ -72,7 +72,7 @@ pub(super) fn references_balance(rows: &Loaded, found: &mut Vec<String>) {
     for (id, extent) in &rows.extents {
         let counted = extents.get(id).copied().unwrap_or(0);
         if counted != extent.references || counted == 0 {
-            found.push(format!("{id:?} counts {} references, and there are {counted}", extent.references));
+            found.push(format!("{id:?} records {} references but has {counted}", extent.references));
         }
     }
     let mut manifests: BTreeMap<ManifestId, u32> = BTreeMap::new();
@@ -88,13 +88,13 @@ pub(super) fn references_balance(rows: &Loaded, found: &mut Vec<String>) {
             ManifestState::Pending(_) | ManifestState::Retiring => counted == 0,
         };
         if !right {
-            found.push(format!("manifest {id:?} is {:?}, and {counted} things refer to it", manifest.state));
+            found.push(format!("manifest {id:?} is {:?} but has {counted} references", manifest.state));
         }
     }
-    found.extend(manifests.keys().map(|id| format!("manifest {id:?} is referred to and not there")));
+    found.extend(manifests.keys().map(|id| format!("manifest {id:?} is referenced but does not exist")));
 }
 
-/// Each stripe has a row that counts the extents which live in it, and at least one does.
+/// Each stripe has correct live counters and at least one live extent.
 pub(super) fn stripe_lives_balance(rows: &Loaded, found: &mut Vec<String>) {
     let mut counted: BTreeMap<StripeId, (u32, u64)> = BTreeMap::new();
     for extent in rows.extents.values() {
@@ -107,15 +107,15 @@ pub(super) fn stripe_lives_balance(rows: &Loaded, found: &mut Vec<String>) {
         let count = counted.get(id).copied().unwrap_or_default();
         let says = rows.lives.get(id).map(|live| (live.extents, live.bytes));
         if says != Some(count) || count.0 == 0 {
-            found.push(format!("{id:?} counts {says:?} living extents and bytes, and there are {count:?}"));
+            found.push(format!("{id:?} records {says:?} live extents and bytes but has {count:?}"));
         }
     }
     for id in rows.lives.keys().filter(|id| !rows.stripes.contains_key(id)) {
-        found.push(format!("{id:?} lives and is not there"));
+        found.push(format!("{id:?} has live counters but does not exist"));
     }
 }
 
-/// A page of either kind, as far as it must fit the others.
+/// The common properties of both kinds of page.
 struct Page {
     offset: u64,
     bytes: u64,
@@ -137,12 +137,12 @@ impl Page {
     }
 }
 
-/// A manifest has all its pages, in order; a page has its manifest; what is retiring has lost only its first pages.
+/// A manifest's pages are contiguous, and each page has a manifest. A retiring manifest lacks only leading pages.
 pub(super) fn manifests_are_whole(rows: &Loaded, found: &mut Vec<String>) {
     for (id, manifest) in &rows.manifests {
         let retirement = rows.retirements.get(id);
         if (manifest.state == ManifestState::Retiring) != retirement.is_some() {
-            found.push(format!("manifest {id:?} is {:?}, its retirement {retirement:?}", manifest.state));
+            found.push(format!("manifest {id:?} is {:?} but its retirement row is {retirement:?}", manifest.state));
         }
         let first = retirement.map_or(0, |retirement| retirement.next_page);
         let mut end = None;
@@ -153,7 +153,7 @@ pub(super) fn manifests_are_whole(rows: &Loaded, found: &mut Vec<String>) {
             };
             let follows = end.map_or(first > 0 || retirement.is_some() || page.offset == 0, |end| page.offset == end);
             if !follows || page.names == 0 || page.names > page.names_max {
-                found.push(format!("page {number} of manifest {id:?} does not follow, or names too much"));
+                found.push(format!("page {number} of manifest {id:?} is not contiguous, or is empty or too large"));
             }
             end = Some(page.offset + page.bytes);
         }
@@ -170,15 +170,15 @@ pub(super) fn manifests_are_whole(rows: &Loaded, found: &mut Vec<String>) {
                     .contains(page)
         });
         if !reachable {
-            found.push(format!("page {page} of manifest {id:?} is reached by nothing"));
+            found.push(format!("page {page} of manifest {id:?} is unreachable"));
         }
     }
     for id in rows.retirements.keys().filter(|id| !rows.manifests.contains_key(id)) {
-        found.push(format!("manifest {id:?} is retiring and not there"));
+        found.push(format!("manifest {id:?} has a retirement row but does not exist"));
     }
 }
 
-/// A manifest of parts counts them; their numbers rise; each is as long as what it names, and that is extents.
+/// A manifest's parts match its header, ascend in number, have the size of their content and are not nested.
 fn parts_are_counted(rows: &Loaded, id: ManifestId, manifest: &ManifestRow, found: &mut Vec<String>) {
     let Some(of) = manifest.parts else { return };
     let pages = rows.parts_pages.range((id, 0)..(id, u32::MAX));
@@ -186,7 +186,7 @@ fn parts_are_counted(rows: &Loaded, id: ManifestId, manifest: &ManifestRow, foun
     let last = parts.last().map(|part| part.number);
     let counted = manifest.state == ManifestState::Retiring || parts.len() == usize::from(of.count);
     if !counted || last != Some(of.last) || !parts.is_sorted_by(|a, b| a.number < b.number) {
-        found.push(format!("manifest {id:?} says {of:?}, and has {} parts up to {last:?}", parts.len()));
+        found.push(format!("manifest {id:?} records {of:?} but has {} parts up to {last:?}", parts.len()));
     }
     for part in parts {
         let bytes = rows.bytes_of(&part.content);

@@ -54,13 +54,13 @@ pub(super) fn drive_ledgers_balance(rows: &Loaded, found: &mut Vec<String>) {
     compare(&counted, &rows.drive_ledgers, found);
 }
 
-/// What stands in the metadata is found and counted.
+/// The index and the totals of inline extents match the extent rows.
 pub(super) fn here_balances(rows: &Loaded, found: &mut Vec<String>) {
     let mut counted = HereLedgerRow::default();
     for (id, extent) in &rows.extents {
         let here = matches!(extent.place, ExtentPlace::Here { .. });
         if here != rows.here.contains_key(id) {
-            found.push(format!("{id:?} stands here is {here}, and its row says otherwise"));
+            found.push(format!("the inline index disagrees with {id:?} (inline: {here})"));
         }
         if here {
             counted.extents += 1;
@@ -68,11 +68,11 @@ pub(super) fn here_balances(rows: &Loaded, found: &mut Vec<String>) {
         }
     }
     for id in rows.here.keys().filter(|id| !rows.extents.contains_key(id)) {
-        found.push(format!("{id:?} is to stand here and is not there"));
+        found.push(format!("{id:?} is in the inline index but does not exist"));
     }
-    let says = rows.here_ledger;
+    let says = rows.inline_ledger;
     if says.unwrap_or_default() != counted || says.is_some_and(|ledger| ledger.extents == 0) {
-        found.push(format!("the ledger says that {says:?} stands here, and there is {counted:?}"));
+        found.push(format!("the inline ledger records {says:?}, but the count is {counted:?}"));
     }
 }
 
@@ -84,10 +84,10 @@ pub(super) fn compare<K: Ord + core::fmt::Debug, L: PartialEq + core::fmt::Debug
     for (id, counted) in counted {
         let kept = kept.get(id);
         if kept != Some(counted) {
-            found.push(format!("{id:?}: the ledger says {kept:?}, and there is {counted:?}"));
+            found.push(format!("{id:?}: the ledger records {kept:?}, but the count is {counted:?}"));
         }
     }
     for id in kept.keys().filter(|id| !counted.contains_key(id)) {
-        found.push(format!("a ledger of {id:?}, which is not there"));
+        found.push(format!("{id:?} has a ledger but does not exist"));
     }
 }

@@ -1,4 +1,4 @@
-//! All rows, read once and sorted by what they are.
+//! Loads all rows into memory for the checkers.
 
 use core::ops::ControlFlow;
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ use crate::rows::topology::{DriveLedgerRow, DriveRow, NodeDriveRow};
 use crate::rows::upload::{BucketUploadsRow, PartRow, UploadId, UploadLedgerRow, UploadRetirementRow, UploadRow};
 use crate::source::{RowError, RowSource};
 
-/// All rows that a checker looks at.
+/// All rows, decoded and grouped by table.
 #[derive(Debug)]
 pub struct Loaded {
     pub(super) names: BTreeMap<BucketName, BucketNameRow>,
@@ -49,7 +49,7 @@ pub struct Loaded {
     pub(super) node_drives: BTreeMap<(NodeId, DriveId), NodeDriveRow>,
     pub(super) drive_ledgers: BTreeMap<DriveId, DriveLedgerRow>,
     pub(super) here: BTreeMap<ExtentId, HereRow>,
-    pub(super) here_ledger: Option<HereLedgerRow>,
+    pub(super) inline_ledger: Option<HereLedgerRow>,
     pub(super) garbage: BTreeMap<GarbageKey, GarbageRow>,
     pub(super) sessions: BTreeMap<SessionId, SessionRow>,
     pub(super) ended_sessions: BTreeMap<SessionId, EndedSessionRow>,
@@ -57,12 +57,11 @@ pub struct Loaded {
     pub(super) slots: BTreeMap<(SessionId, u16), SlotRow>,
     pub(super) spent: BTreeMap<WriteId, SpentWriteRow>,
     pub(super) leases: Vec<LeaseRow>,
-    /// Rows longer than any operation may write: key and length.
+    /// The key and length of each row that exceeds the operation limit.
     pub(super) overlong: Vec<(String, usize)>,
 }
 
 impl Loaded {
-    /// Reads everything.
     pub fn read(rows: &(impl RowSource + ?Sized)) -> Result<Self, RowError> {
         let mut leases = Vec::new();
         LeaseRow::scan(rows, &[LeaseRow::TABLE as u8], |_, row| {
@@ -100,7 +99,7 @@ impl Loaded {
             node_drives: table(rows)?,
             drive_ledgers: table(rows)?,
             here: table(rows)?,
-            here_ledger: HereLedgerRow::get(rows, &())?,
+            inline_ledger: HereLedgerRow::get(rows, &())?,
             garbage: table(rows)?,
             sessions: table(rows)?,
             ended_sessions: table(rows)?,
@@ -112,13 +111,13 @@ impl Loaded {
         })
     }
 
-    /// All versions there are, the newest ones and the older ones.
+    /// All current and noncurrent versions.
     pub(super) fn versions(&self) -> impl Iterator<Item = (BucketId, &ObjectRow)> {
         let newest = self.newest.iter().map(|((bucket, _), row)| (*bucket, row));
         newest.chain(self.older.iter().map(|((bucket, _, _), row)| (*bucket, &row.0)))
     }
 
-    /// All that refers to bytes: versions, parts of uploads, and pages that name parts.
+    /// The content of all versions, upload parts and manifest parts.
     pub(super) fn contents(&self) -> impl Iterator<Item = &Content> {
         let versions = self.versions().filter_map(|(_, row)| Some(row.object()?.1));
         let parts = self.parts.values().map(|part| &part.content);
@@ -126,7 +125,7 @@ impl Loaded {
         versions.chain(parts).chain(pages)
     }
 
-    /// How many bytes a content names.
+    /// The size of the content.
     pub(super) fn bytes_of(&self, content: &Content) -> u64 {
         match content {
             Content::Ranges(ranges) => ranges.iter().map(|range| u64::from(range.length)).sum(),

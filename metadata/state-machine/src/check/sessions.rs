@@ -1,10 +1,10 @@
-//! Only the living hold something; and nothing is longer than an operation may write.
+//! Checks session state and row sizes.
 
 use super::Loaded;
 use crate::rows::session::SESSION_SLOTS;
 
-/// Leases and slots belong to living sessions, slots to numbers inside the window, and a spent write is one that its
-/// session could still commit.
+/// Leases and slots belong to live sessions, slots hold numbers within the window, and no stripe consists entirely of a
+/// spent write.
 pub(super) fn only_the_living_hold(rows: &Loaded, found: &mut Vec<String>) {
     for lease in &rows.leases {
         if !rows.sessions.contains_key(&lease.holder) {
@@ -13,7 +13,7 @@ pub(super) fn only_the_living_hold(rows: &Loaded, found: &mut Vec<String>) {
     }
     for ((session, slot), row) in &rows.slots {
         match rows.sessions.get(session) {
-            None => found.push(format!("a slot of {session:?}, which has ended")),
+            None => found.push(format!("{session:?} has ended but has a slot")),
             Some(session) if row.number >= session.answered_below + SESSION_SLOTS => {
                 found.push(format!("slot {slot} holds request {}, above the window", row.number));
             }
@@ -23,12 +23,12 @@ pub(super) fn only_the_living_hold(rows: &Loaded, found: &mut Vec<String>) {
             found.push(format!("slot {slot} of {session:?} holds request {}", row.number));
         }
     }
-    // An ended session may leave a rest of spent writes behind, which says nothing any more; a living one may not.
+    // Spent writes of ended sessions may remain, so only their stripes are checked.
     for write in rows.spent.keys() {
         if rows.stripes.contains_key(&cairn_core::StripeId(*write))
             && rows.stripes[&cairn_core::StripeId(*write)].positions.iter().all(|placed| placed.write == *write)
         {
-            found.push(format!("{write:?} is spent, and its whole stripe is there"));
+            found.push(format!("{write:?} is spent but its stripe still exists"));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Stripes lie where the log allows, and what is garbage is named by none of them.
+//! Checks stripe placement, and that no stripe references garbage.
 
 use std::collections::BTreeSet;
 
@@ -12,11 +12,11 @@ pub(super) fn stripes_are_placed(rows: &Loaded, found: &mut Vec<String>) {
     for (id, stripe) in &rows.stripes {
         let drives: BTreeSet<_> = stripe.positions.iter().map(|placed| placed.drive).collect();
         if drives.len() != stripe.shape.geometry.positions() || drives.len() != stripe.positions.len() {
-            found.push(format!("{id:?} of {} lies on {} drives", stripe.shape.geometry, drives.len()));
+            found.push(format!("{id:?} with geometry {} is on {} drives", stripe.shape.geometry, drives.len()));
         }
         for drive in drives {
             if rows.drives.get(&drive).is_none_or(|row| row.state == DriveState::Removed) {
-                found.push(format!("{id:?} lies on {drive:?}, which is not there"));
+                found.push(format!("{id:?} is on unknown or removed {drive:?}"));
             }
         }
     }
@@ -48,10 +48,10 @@ pub(super) fn garbage_is_unnamed(rows: &Loaded, found: &mut Vec<String>) {
         let ChunkName { stripe, position, .. } = garbage.chunk;
         let named = rows.stripes.get(&stripe).and_then(|row| row.chunk(stripe, position));
         if named == Some(garbage.chunk) {
-            found.push(format!("{:?} is garbage and named by its stripe", garbage.chunk));
+            found.push(format!("{:?} is garbage but its stripe references it", garbage.chunk));
         }
         if !rows.drives.contains_key(&row.drive) {
-            found.push(format!("{:?} is garbage on {:?}, which is not there", garbage.chunk, row.drive));
+            found.push(format!("{:?} is garbage on unknown {:?}", garbage.chunk, row.drive));
         }
     }
 }

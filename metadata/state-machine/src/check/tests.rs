@@ -1,4 +1,4 @@
-//! Each checker must be able to fail: rows are broken one way at a time, and the right one says so.
+//! Each checker detects a deliberate corruption of otherwise consistent rows.
 
 use std::collections::BTreeSet;
 
@@ -112,7 +112,7 @@ fn found(rows: &MapRows) -> BTreeSet<&'static str> {
 }
 
 #[test]
-fn whole_rows_pass() {
+fn consistent_rows_pass() {
     assert_eq!(check(&whole()).unwrap(), []);
     assert_eq!(check(&MapRows::default()).unwrap(), []);
 }
@@ -142,13 +142,13 @@ fn every_checker_can_fail() {
             }),
         ),
         (
-            "ranges_lie_in_extents",
+            "ranges_are_within_extents",
             Box::new(move |rows| {
                 rows.apply([(ExtentRow::key(&extent), None)]);
             }),
         ),
         (
-            "extents_lie_in_stripes",
+            "extents_are_within_stripes",
             Box::new(move |rows| {
                 rows.apply([(StripeRow::key(&stripe), None)]);
             }),
@@ -173,19 +173,19 @@ fn every_checker_can_fail() {
         ),
         ("drives_are_indexed_by_node", Box::new(|rows| put(rows, &(NodeId(2), DriveId(1)), NodeDriveRow {}))),
         (
-            "only_the_living_hold",
+            "session_state_is_consistent",
             Box::new(|rows| {
                 put(rows, &Lease::Repair, LeaseRow { holder: SessionId(5), since: LogIndex(1) });
             }),
         ),
         (
-            "only_the_living_hold",
+            "session_state_is_consistent",
             Box::new(|rows| {
                 put(rows, &(SessionId(5), 3), SlotRow { number: 3, outcomes: vec![].into() });
             }),
         ),
         (
-            "garbage_is_unnamed",
+            "garbage_is_unreferenced",
             Box::new(move |rows| {
                 let garbage =
                     GarbageKey { index: LogIndex(9), chunk: ChunkName { stripe, position: 1, write: write(1) } };
@@ -199,35 +199,35 @@ fn every_checker_can_fail() {
                 put(rows, &extent, ExtentRow { references: 2, ..row });
             }),
         ),
-        ("stripe_lives_balance", Box::new(move |rows| put(rows, &stripe, StripeLiveRow { extents: 1, bytes: 11 }))),
+        ("stripe_live_counts_balance", Box::new(move |rows| put(rows, &stripe, StripeLiveRow { extents: 1, bytes: 11 }))),
         (
             "bucket_ledgers_balance",
             Box::new(|rows| put(rows, &BUCKET, BucketLedgerRow { objects: 1, versions: 1, bytes: 11 })),
         ),
-        ("here_balances", Box::new(|rows| put(rows, &(), HereLedgerRow { extents: 1, bytes: 5 }))),
+        ("inline_ledger_balances", Box::new(|rows| put(rows, &(), HereLedgerRow { extents: 1, bytes: 5 }))),
         ("drive_ledgers_balance", Box::new(|rows| put(rows, &DriveId(2), DriveLedgerRow::default()))),
         (
-            "manifests_are_whole",
+            "manifests_are_complete",
             Box::new(|rows| {
                 put(rows, &(ManifestId(write(4)), 0), ManifestPageRow { offset: 0, ranges: vec![] });
             }),
         ),
         (
-            "manifests_are_whole",
+            "manifests_are_complete",
             Box::new(|rows| {
                 let state = ManifestState::Pending(SessionId(5));
                 put(rows, &ManifestId(write(4)), ManifestRow { state, pages: 1, bytes: 5, parts: None });
             }),
         ),
         (
-            "locks_stand_on_versions",
+            "locks_require_versioning",
             Box::new(|rows| {
                 let row = BucketRow::get(rows, &BUCKET).unwrap().unwrap();
                 put(rows, &BUCKET, BucketRow { lock: Some(BucketLock::default()), ..row });
             }),
         ),
         (
-            "locks_stand_on_versions",
+            "locks_require_versioning",
             Box::new(|rows| {
                 let mut row = ObjectRow::get(rows, &key("a")).unwrap().unwrap();
                 let VersionKind::Object { attributes, .. } = &mut row.kind else { unreachable!() };
@@ -266,7 +266,7 @@ fn every_checker_can_fail() {
     for (checker, break_it) in breaks {
         let mut rows = whole();
         break_it(&mut rows);
-        assert!(found(&rows).contains(checker), "{checker} is blind: {:?}", check(&rows));
+        assert!(found(&rows).contains(checker), "{checker} missed the violation: {:?}", check(&rows));
         covered.insert(checker);
     }
     let all: BTreeSet<_> = CHECKERS.iter().map(|checker| checker.name).collect();

@@ -1,4 +1,4 @@
-//! Uploads: found while they are open, taken away when they are not, and counted.
+//! Checks multipart uploads, their ledgers, and bucket configurations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,18 +13,18 @@ pub(super) fn parts_have_an_upload(rows: &Loaded, found: &mut Vec<String>) {
     let mut open = BTreeSet::new();
     for (bucket, key, upload) in rows.uploads.keys() {
         if !rows.buckets.contains_key(bucket) {
-            found.push(format!("an upload of {key:?} in {bucket:?}, which is not there"));
+            found.push(format!("an upload of {key:?} is in nonexistent {bucket:?}"));
         }
         if !open.insert(*upload) {
-            found.push(format!("two uploads are called {upload}"));
+            found.push(format!("two uploads have the id {upload}"));
         }
     }
     for ((upload, number), part) in &rows.parts {
         if *number == 0 || *number > PARTS_MAX {
-            found.push(format!("upload {upload} has a part {number}"));
+            found.push(format!("upload {upload} has the invalid part number {number}"));
         }
         if !open.contains(upload) && !rows.upload_retirements.contains_key(upload) {
-            found.push(format!("part {number} of upload {upload} is reached by nothing"));
+            found.push(format!("part {number} of upload {upload} is unreachable"));
         }
         let bytes = rows.bytes_of(&part.content);
         if bytes != part.size {
@@ -37,7 +37,7 @@ pub(super) fn parts_have_an_upload(rows: &Loaded, found: &mut Vec<String>) {
         }
         if rows.parts.range((*upload, 0)..(*upload, retirement.next_part)).next().is_some() {
             found
-                .push(format!("upload {upload} has parts below {}, where its retirement stands", retirement.next_part));
+                .push(format!("upload {upload} has parts below its retirement position {}", retirement.next_part));
         }
     }
 }
@@ -47,7 +47,7 @@ pub(super) fn upload_ledgers_balance(rows: &Loaded, found: &mut Vec<String>) {
     let mut uploads: BTreeMap<UploadId, UploadLedgerRow> =
         rows.uploads.keys().map(|(_, _, upload)| (*upload, UploadLedgerRow::default())).collect();
     for ((upload, _), part) in &rows.parts {
-        // Those of a retiring upload are counted no more.
+        // The parts of a retiring upload are not counted.
         if let Some(ledger) = uploads.get_mut(upload) {
             ledger.parts += 1;
             ledger.bytes += part.size;
@@ -60,18 +60,18 @@ pub(super) fn upload_ledgers_balance(rows: &Loaded, found: &mut Vec<String>) {
         ledger.bytes += uploads.get(upload).map_or(0, |ledger| ledger.bytes);
         ledger.parts += uploads.get(upload).map_or(0, |ledger| u64::from(ledger.parts));
     }
-    // When a part was replaced is no count.
+    // `replaced` is not a counter.
     let counts =
         |(upload, ledger): (&UploadId, &UploadLedgerRow)| (*upload, UploadLedgerRow { replaced: None, ..*ledger });
     super::ledgers::compare(&uploads, &rows.upload_ledgers.iter().map(counts).collect(), found);
     super::ledgers::compare(&buckets, &rows.bucket_uploads, found);
 }
 
-/// What is configured is configured for a bucket that is there, and stands under its kind.
+/// Each configuration belongs to an existing bucket and is stored under its own kind.
 pub(super) fn configurations_have_a_bucket(rows: &Loaded, found: &mut Vec<String>) {
     for ((bucket, kind), row) in &rows.bucket_configs {
         if !rows.buckets.contains_key(bucket) || row.config.kind() != *kind {
-            found.push(format!("a configuration {kind:?} of {bucket:?}: {:?}", row.config));
+            found.push(format!("misplaced {kind:?} configuration of {bucket:?}: {:?}", row.config));
         }
     }
 }

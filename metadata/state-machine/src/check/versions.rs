@@ -1,15 +1,15 @@
-//! Invariant 3: old or new, never a mixture. And invariant 12, as far as rows can say it.
+//! Checks buckets and version ordering (invariant 3), and the static part of Object Lock (invariant 12).
 
 use std::collections::BTreeMap;
 
 use super::Loaded;
 use crate::rows::bucket::Versioning;
 
-/// Each bucket has a name that leads to it, and a ledger; each name leads to a bucket.
+/// Buckets, names and ledgers correspond one to one.
 pub(super) fn buckets_have_one_name(rows: &Loaded, found: &mut Vec<String>) {
     for (id, bucket) in &rows.buckets {
         if rows.names.get(&bucket.name).is_none_or(|name| name.id != *id) {
-            found.push(format!("{id:?} is called {} and the name leads elsewhere", bucket.name));
+            found.push(format!("{id:?} is named {}, but that name does not map to it", bucket.name));
         }
         if !rows.bucket_ledgers.contains_key(id) {
             found.push(format!("{id:?} has no ledger"));
@@ -17,21 +17,21 @@ pub(super) fn buckets_have_one_name(rows: &Loaded, found: &mut Vec<String>) {
     }
     for (name, row) in &rows.names {
         if !rows.buckets.contains_key(&row.id) {
-            found.push(format!("the name {name} leads to {:?}, which is not there", row.id));
+            found.push(format!("the name {name} maps to nonexistent {:?}", row.id));
         }
     }
     for id in rows.bucket_ledgers.keys() {
         if !rows.buckets.contains_key(id) {
-            found.push(format!("a ledger of {id:?}, which is not there"));
+            found.push(format!("{id:?} has a ledger but does not exist"));
         }
     }
 }
 
-/// An older version is older than the newest one of its key, which is there, in a bucket that is there.
+/// Each older version precedes an existing newest version in an existing bucket.
 pub(super) fn newest_is_newest(rows: &Loaded, found: &mut Vec<String>) {
     for (bucket, key) in rows.newest.keys() {
         if !rows.buckets.contains_key(bucket) {
-            found.push(format!("{key:?} in {bucket:?}, which is not there"));
+            found.push(format!("{key:?} is in nonexistent {bucket:?}"));
         }
     }
     for ((bucket, key, version), older) in &rows.older {
@@ -43,12 +43,12 @@ pub(super) fn newest_is_newest(rows: &Loaded, found: &mut Vec<String>) {
             Some(_) => {}
         }
         if older.0.version != *version {
-            found.push(format!("version {version} of {key:?} says that it is {}", older.0.version));
+            found.push(format!("version {version} of {key:?} contains the id {}", older.0.version));
         }
     }
 }
 
-/// At most one version of a key is null, and the newest row knows which of the older ones it is.
+/// A key has at most one null version, and the newest row points to it if it is an older one.
 pub(super) fn one_null_version_per_key(rows: &Loaded, found: &mut Vec<String>) {
     let mut older_nulls = BTreeMap::new();
     for ((bucket, key, version), older) in &rows.older {
@@ -62,7 +62,7 @@ pub(super) fn one_null_version_per_key(rows: &Loaded, found: &mut Vec<String>) {
     for (name, newest) in &rows.newest {
         let older = older_nulls.get(name).copied();
         if newest.older_null != older {
-            found.push(format!("{:?} says null is {:?}, and it is {older:?}", name.1, newest.older_null));
+            found.push(format!("{:?} records the null version {:?}, but it is {older:?}", name.1, newest.older_null));
         }
         if newest.null && older.is_some() {
             found.push(format!("{:?} is null in its newest version and in an older one", name.1));
@@ -70,11 +70,11 @@ pub(super) fn one_null_version_per_key(rows: &Loaded, found: &mut Vec<String>) {
     }
 }
 
-/// A bucket whose versions can be locked keeps versions, and only in such a bucket is anything locked.
+/// A bucket with Object Lock is versioned, and only such a bucket has locked versions.
 pub(super) fn locks_stand_on_versions(rows: &Loaded, found: &mut Vec<String>) {
     for (id, bucket) in &rows.buckets {
         if bucket.lock.is_some() && bucket.versioning != Versioning::Enabled {
-            found.push(format!("{id:?} has a lock, and its versions are {:?}", bucket.versioning));
+            found.push(format!("{id:?} has Object Lock, but versioning is {:?}", bucket.versioning));
         }
     }
     let newest = rows.newest.iter().map(|((bucket, key), row)| (bucket, key, row));
@@ -82,7 +82,7 @@ pub(super) fn locks_stand_on_versions(rows: &Loaded, found: &mut Vec<String>) {
     for (bucket, key, row) in newest.chain(older) {
         let locked = row.object().is_some_and(|(attributes, _)| attributes.lock.is_some());
         if locked && rows.buckets.get(bucket).is_none_or(|bucket| bucket.lock.is_none()) {
-            found.push(format!("version {} of {key:?} is locked, and {bucket:?} has no lock", row.version));
+            found.push(format!("version {} of {key:?} is locked, but {bucket:?} has no Object Lock", row.version));
         }
     }
 }

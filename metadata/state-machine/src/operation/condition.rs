@@ -1,18 +1,18 @@
-//! Which version a client means, and what it demands of it.
+//! Version selectors and preconditions of conditional requests.
 
 use cairn_core::{VersionId, WallTime};
 use minicbor::{Decode, Encode};
 
 use crate::rows::object::Etag;
 
-/// What must hold of the newest version of a key, judged when the operation is applied: this is where a PUT happens.
+/// Preconditions on a version. They are evaluated when the operation is applied, which makes conditional writes atomic.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct Conditions {
-    /// `If-Match`: one of these must be there.
+    /// `If-Match`.
     #[n(0)]
     pub if_match: Option<EtagCondition>,
-    /// `If-None-Match`: none of these may be there.
+    /// `If-None-Match`.
     #[n(1)]
     pub if_none_match: Option<EtagCondition>,
     /// `x-amz-if-match-size`.
@@ -24,33 +24,30 @@ pub struct Conditions {
 }
 
 impl Conditions {
-    /// Whether anything is asked at all.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// Which entity tags a condition means.
+/// The ETags that a precondition matches.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum EtagCondition {
-    /// `*`: whatever is there.
+    /// `*`: any existing object.
     #[n(0)]
     Any,
-    /// One of these.
     #[n(1)]
     OneOf(#[n(0)] Vec<Etag>),
 }
 
-/// Which version of a key a client means.
+/// Selects one version of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum VersionChoice {
-    /// The newest one; a delete leaves a marker where versions are kept.
+    /// In a versioned bucket, deleting `Newest` adds a delete marker.
     #[n(0)]
     Newest,
-    /// The one that clients know as `null`.
+    /// The S3 null version.
     #[n(1)]
     Null,
-    /// This one.
     #[n(2)]
     Exactly(#[n(0)] VersionId),
 }

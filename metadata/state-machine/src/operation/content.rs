@@ -1,4 +1,4 @@
-//! What a write brings, or points to: new extents, a manifest that was filled, bytes that another version has.
+//! The content that a write commits: new extents, a pending manifest, or a reference to an existing version.
 
 use cairn_core::{BucketId, ExtentId, ObjectKey, StripeId, VersionId};
 use minicbor::bytes::ByteVec;
@@ -8,84 +8,75 @@ use minicbor::{Decode, Encode};
 use super::Operation;
 use crate::rows::manifest::ManifestId;
 
-/// An extent that a write brings.
+/// An extent created by a write.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct NewExtent {
-    /// Its name.
     #[n(0)]
     pub id: ExtentId,
-    /// How many bytes.
     #[n(1)]
     pub length: u32,
-    /// Where they were written.
     #[n(2)]
     pub place: NewPlace,
 }
 
-/// Where the bytes of a new extent are.
+/// Where the data of a new extent is stored.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum NewPlace {
-    /// In the operation itself.
+    /// In the operation itself, and afterwards in the extent's row.
     #[n(0)]
     Here(#[n(0)] ByteVec),
-    /// In a stripe, which an earlier operation of the same proposal made.
+    /// In a stripe created earlier in the same proposal.
     #[n(1)]
     Stripe {
-        /// Which one.
         #[n(0)]
         stripe: StripeId,
-        /// Where in its data they begin.
+        /// The offset in the stripe's data.
         #[n(1)]
         offset: u64,
     },
 }
 
-/// What a version is to consist of.
+/// The content of a new version or part.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum NewContent {
-    /// New extents, in order, each used whole: none for an empty object.
+    /// New extents in object order, each used in full. Empty for an empty object.
     #[n(0)]
     Extents(#[n(0)] Vec<NewExtent>),
-    /// A manifest that this session has filled.
+    /// A pending manifest built by this session.
     #[n(1)]
     Manifest(#[n(0)] ManifestId),
-    /// Ranges of extents that exist already: what a copy commits. The machine reads the source when it applies.
+    /// The extents of an existing version, for a copy. The source is resolved when the operation is applied.
     #[n(2)]
     Shared {
-        /// Where the bytes are now.
         #[n(0)]
         bucket: BucketId,
-        /// The key that has them.
         #[n(1)]
         key: ObjectKey,
-        /// The version that has them: a source that changed meanwhile is refused.
+        /// The operation is rejected if this version no longer exists.
         #[n(2)]
         version: VersionId,
-        /// Which of its bytes; none for all of them. No more than a version's row can name: longer ranges are copied into
-        /// a manifest, by [`Operation::AddSharedPage`].
+        /// `None` copies the whole version. A range must fit in a version's row; use [`Operation::AddSharedPage`] for
+        /// longer ones.
         #[n(3)]
         range: Option<ByteRange>,
     },
 }
 
-/// Some of an object's bytes; at least one.
+/// A non-empty byte range of an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct ByteRange {
-    /// The first one.
     #[n(0)]
     pub from: u64,
-    /// How many.
     #[n(1)]
     pub length: u64,
 }
 
-/// A part as the proposer of a completion saw it.
+/// A part selected for a multipart completion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct ChosenPart {
-    /// Its number.
     #[n(0)]
     pub number: u16,
-    /// Which one: it may be put again meanwhile.
+    /// The part version that the proposer read. It changes if the part is uploaded again.
     #[n(1)]
     pub version: VersionId,
 }

@@ -1,5 +1,4 @@
-//! An operation in a person's words: what a line of the log says. For people alone: nothing is decided by it, and no
-//! secret is in it.
+//! Human-readable descriptions of operations for `cairn log`. They never contain secrets.
 
 use cairn_core::{BucketId, ObjectKey};
 
@@ -8,22 +7,18 @@ use crate::rows::config::BucketConfig;
 use crate::rows::manifest::ManifestId;
 use crate::rows::upload::UploadId;
 
-/// What an operation does, to what.
+/// The summary of one operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Description<'o> {
-    /// The operation's name.
     pub what: &'static str,
-    /// The bucket that it is about.
     pub bucket: Option<BucketId>,
-    /// The key of an object.
     pub key: Option<&'o ObjectKey>,
-    /// Whatever else one wants to know, as `name=value`; empty where there is nothing.
+    /// Further `name=value` pairs; may be empty.
     pub detail: String,
 }
 
 impl Operation {
-    /// What it does, to what.
-    #[expect(clippy::too_many_lines, reason = "one line or two for each operation, in their order")]
+    #[expect(clippy::too_many_lines, reason = "one short match arm per operation")]
     pub fn describe(&self) -> Description<'_> {
         let plain = |what, detail: String| Description { what, bucket: None, key: None, detail };
         let of =
@@ -33,21 +28,21 @@ impl Operation {
         }
         match self {
             Self::Form { cluster, node, drives, standard, .. } => {
-                plain("Form", format!("cluster={cluster} node={node} drives={} standard={standard}", drives.len()))
+                plain("Bootstrap", format!("cluster={cluster} node={node} drives={} standard={standard}", drives.len()))
             }
             Self::Guarded(_, operation) => operation.describe(),
-            Self::RaiseFunction { to } => plain("RaiseFunction", format!("to={to}")),
+            Self::RaiseFunction { to } => plain("UpgradeStateMachine", format!("to={to}")),
             Self::MoveDrive(DriveMove { drive, from, to }) => {
                 plain("MoveDrive", format!("drive={drive} from={from} to={to}"))
             }
-            Self::OrderRepair(order) => plain("OrderRepair", format!("{order:?}")),
+            Self::OrderRepair(order) => plain("ControlRepair", format!("{order:?}")),
             Self::PutAccessKey { id, root, .. } => plain("PutAccessKey", format!("id={id} root={root}")),
             Self::RemoveAccessKey { id } => plain("RemoveAccessKey", format!("id={id}")),
             Self::RegisterSession { id, kind, node } => {
                 plain("RegisterSession", format!("session={id} kind={kind:?} node={node}"))
             }
             Self::RenewSession { id, commits_from, reads_from } => {
-                plain("RenewSession", format!("session={id} commits_from={commits_from} reads_from={reads_from}"))
+                plain("RenewSession", format!("session={id} write_watermark={commits_from} read_watermark={reads_from}"))
             }
             Self::EndSession { id, last_renewal } => plain(
                 "EndSession",
@@ -64,15 +59,15 @@ impl Operation {
             Self::SetDriveState { drive, from, to } => {
                 plain("SetDriveState", format!("drive={drive} from={from:?} to={to:?}"))
             }
-            Self::ReportRun { voter, index } => plain("ReportRun", format!("voter={voter} index={index}")),
+            Self::ReportRun { voter, index } => plain("ReportCheckpoint", format!("voter={voter} index={index}")),
             Self::RegisterNode { node, zone, drives } => {
                 plain("RegisterNode", format!("node={node} zone={zone:?} drives={}", drives.len()))
             }
-            Self::AdmitMember { node } => plain("AdmitMember", format!("node={node}")),
-            Self::SeatVoter { voter } => plain("SeatVoter", format!("member={voter}")),
+            Self::AdmitMember { node } => plain("AddMember", format!("node={node}")),
+            Self::SeatVoter { voter } => plain("PromoteToVoter", format!("member={voter}")),
             Self::SetZone(node, zone) => plain("SetZone", format!("node={node} zone={zone:?}")),
             Self::ReportFull(node, full) => plain("ReportFull", format!("node={node} full={full}")),
-            Self::LetVote(node, may) => plain("LetVote", format!("node={node} may={may}")),
+            Self::LetVote(node, may) => plain("SetVoterEligibility", format!("node={node} eligible={may}")),
             Self::SetLocation(Location { node, address, drives }) => {
                 let address = address.as_deref().unwrap_or("-");
                 plain("SetLocation", format!("node={node} address={address} drives={}", drives.len()))
@@ -82,7 +77,7 @@ impl Operation {
                 let most = |most: Option<u64>| most.map_or_else(|| "none".to_owned(), |most| most.to_string());
                 of("SetQuota", id, format!("bytes={} objects={}", most(quota.bytes), most(quota.objects)))
             }
-            Self::DismissMember { member } => plain("DismissMember", format!("member={member}")),
+            Self::DismissMember { member } => plain("RemoveMember", format!("member={member}")),
             Self::CreateBucket { name, owner, lock, .. } => {
                 plain("CreateBucket", format!("name={name} owner={owner} lock={}", lock.is_some()))
             }
@@ -94,9 +89,9 @@ impl Operation {
             Self::MakeStripe { id, shape, positions } => {
                 let drives: Vec<String> = positions.iter().map(|placed| placed.drive.to_string()).collect();
                 let drives = drives.join(",");
-                plain("MakeStripe", format!("stripe={id} chunk_bytes={} drives={drives}", shape.chunk_bytes))
+                plain("CreateStripe", format!("stripe={id} chunk_bytes={} drives={drives}", shape.chunk_bytes))
             }
-            Self::SettleStripe { id } => plain("SettleStripe", format!("stripe={id}")),
+            Self::SettleStripe { id } => plain("FinalizeStripe", format!("stripe={id}")),
             Self::MovePosition { stripe, position, from, to } => {
                 let (from, to) = (from.drive, to.drive);
                 plain("MovePosition", format!("stripe={stripe} position={position} from={from} to={to}"))
@@ -165,13 +160,13 @@ impl Operation {
                 plain("PutProfile", format!("class={class} geometry={geometry}"))
             }
             Self::Profile(ProfileChange::OfStripe { stripe, profile }) => {
-                plain("ProfileOfStripe", format!("stripe={stripe} profile={}", profile.0))
+                plain("SetStripeProfile", format!("stripe={stripe} profile={}", profile.0))
             }
             Self::Profile(ProfileChange::OfExtent { extent, profile, .. }) => {
-                plain("ProfileOfExtent", format!("extent={extent} profile={}", profile.0))
+                plain("SetExtentProfile", format!("extent={extent} profile={}", profile.0))
             }
             Self::Profile(ProfileChange::Recoded { bucket, profile }) => {
-                of("Recoded", bucket, format!("profile={}", profile.0))
+                of("BucketReencoded", bucket, format!("profile={}", profile.0))
             }
             Self::Condemn { chunk, drive } => plain("Condemn", format!("chunk={chunk} drive={drive}")),
             Self::SetBucketLimit(owner, limit) => {
@@ -180,7 +175,7 @@ impl Operation {
             }
             Self::SuspectRollback => plain("SuspectRollback", String::new()),
             Self::PurgeQuarantine(last) => plain("PurgeQuarantine", format!("last_write={last}")),
-            Self::Collected { garbage } => plain("Collected", format!("chunks={}", garbage.len())),
+            Self::Collected { garbage } => plain("GarbageCollected", format!("chunks={}", garbage.len())),
         }
     }
 }
@@ -205,7 +200,7 @@ fn content_of(content: &NewContent) -> &'static str {
     }
 }
 
-/// The kind alone: what is configured may be long.
+/// Only the kind is shown, because a configuration can be long.
 fn kind_of(config: &BucketConfig) -> String {
     format!("{:?}", config.kind())
 }
@@ -215,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_secret_is_said() {
+    fn description_omits_secret() {
         let sealed_secret = b"sealed".to_vec().into();
         let key = Operation::PutAccessKey { id: "someone".into(), sealed_secret, root: false };
         let said = key.describe();
@@ -223,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_person_sees_bucket_key_and_version() {
+    fn description_shows_bucket_key_and_version() {
         let bucket = BucketId(0x1234);
         let key = ObjectKey::new("a/b").unwrap();
         let version = VersionChoice::Null;

@@ -30,7 +30,6 @@ pub struct Guard {
 /// and a request for a key that is overwritten continuously would otherwise never commit.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ObjectGuard {
-    /// The object's key.
     #[n(0)]
     pub key: ObjectKey,
     /// The version that the request names.

@@ -1,4 +1,4 @@
-//! What an operation needs before it can be proposed: a session, a version that all members know.
+//! What an operation requires before it can be proposed: a session and a minimum state machine version.
 
 use super::Operation;
 use crate::batch::{
@@ -10,8 +10,8 @@ use crate::rows::lifecycle::Expiration;
 use crate::rows::object::{Attributes, Checksum, ChecksumKind};
 
 impl Operation {
-    /// The first version of the function that knows it, as far as a cluster can be of an earlier one: entries are of
-    /// [`FUNCTION_NEVER_RAISED`] at least. What raises is of the version that it raises to.
+    /// The lowest state machine version that supports this operation; at least [`BASELINE_VERSION`]. An upgrade
+    /// requires its target version.
     pub fn since(&self) -> u8 {
         match self {
             Self::RaiseFunction { to } => (*to).max(FUNCTION_OF_SURE_TIME),
@@ -44,7 +44,7 @@ impl Operation {
         }
     }
 
-    /// Whether it may come without a request of a session: once more of the same changes nothing more.
+    /// Whether the operation is idempotent and may therefore be proposed without a session.
     pub fn needs_no_session(&self) -> bool {
         matches!(
             self,
@@ -62,7 +62,7 @@ impl Operation {
 }
 
 impl Attributes {
-    /// The first version of the function that knows all of them.
+    /// The lowest state machine version that supports all of these attributes.
     pub fn since(&self) -> u8 {
         match self {
             Self { encryption: Some(_), .. } => FUNCTION_OF_ENCRYPTION,
@@ -74,7 +74,7 @@ impl Attributes {
 }
 
 impl ChecksumKind {
-    /// The first version of the function that knows it.
+    /// The lowest state machine version that supports this algorithm.
     pub fn since(self) -> u8 {
         if self.was_always_known() { FUNCTION_NEVER_RAISED } else { FUNCTION_OF_LIFECYCLES }
     }

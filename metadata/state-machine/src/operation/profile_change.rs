@@ -1,62 +1,53 @@
-//! Operations about profiles: what a storage class asks for, and what was written for which.
+//! Operations that define profiles and assign them to stored data.
 
 use cairn_core::{BucketId, ExtentId, Geometry, StripeId};
 use minicbor::{Decode, Encode};
 
 use crate::rows::profile::ProfileId;
 
-/// One change. Each is an operation of its own, with its own outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum ProfileChange {
-    /// Adds a profile, or changes what one asks for from now on. What was written before stays as it is until it is re-encoded.
+    /// Adds a profile or changes its geometry. Existing data keeps its geometry until it is re-encoded.
     #[n(0)]
     Put {
-        /// Which one.
         #[n(0)]
         id: ProfileId,
-        /// The storage class that clients name.
         #[n(1)]
         class: String,
-        /// What it is to ask for.
         #[n(2)]
         geometry: Geometry,
-        /// What it must ask for now; none where it is new.
+        /// The expected current geometry; `None` for a new profile.
         #[n(3)]
         from: Option<Geometry>,
-        /// That it may survive fewer losses than until now: somebody has seen what that means. Refused without.
+        /// Confirms that the new geometry may tolerate fewer failures. Without it, such a change is rejected.
         #[n(4)]
         lowers: bool,
     },
-    /// Says for which profile a stripe was made, where that is not STANDARD. The stripe was made earlier in the same proposal.
+    /// Sets the profile of a stripe created earlier in the same proposal. The default is STANDARD.
     #[n(1)]
     OfStripe {
-        /// Which stripe.
         #[n(0)]
         stripe: StripeId,
-        /// The profile.
         #[n(1)]
         profile: ProfileId,
     },
-    /// Says what is asked for an extent from now on: what a re-encoding commits behind its move.
+    /// Sets the profile of an extent. A re-encode proposes this after `MoveExtent`.
     #[n(2)]
     OfExtent {
-        /// Which extent.
         #[n(0)]
         extent: ExtentId,
-        /// The stripe that it was moved to, made earlier in the same proposal. Refused where it is elsewhere.
+        /// The target stripe of the move. The operation is rejected if the extent is elsewhere.
         #[n(1)]
         stripe: StripeId,
-        /// The profile.
         #[n(2)]
         profile: ProfileId,
     },
-    /// Everything in a bucket has the profile that the bucket has now.
+    /// Records that all data in a bucket has been re-encoded to the bucket's profile.
     #[n(3)]
     Recoded {
-        /// Which bucket.
         #[n(0)]
         bucket: BucketId,
-        /// The profile that it must still have.
+        /// The bucket's expected current profile.
         #[n(1)]
         profile: ProfileId,
     },

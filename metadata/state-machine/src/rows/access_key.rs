@@ -1,4 +1,4 @@
-//! Access keys. The machine never sees a secret: what stands here is sealed with the cluster's.
+//! Access keys. The state machine stores their secrets only in encrypted form.
 
 use cairn_core::{LogIndex, WallTime};
 use minicbor::bytes::ByteVec;
@@ -6,23 +6,19 @@ use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
 
-/// The longest id of an access key, in bytes.
 pub const ACCESS_KEY_ID_BYTES_MAX: usize = 128;
 
-/// The longest sealed secret, in bytes.
 pub const SEALED_SECRET_BYTES_MAX: usize = 512;
 
-/// Who may sign requests.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct AccessKeyRow {
-    /// The secret, sealed with a key derived from the cluster's secret.
+    /// Encrypted with a key derived from the cluster secret.
     #[n(0)]
     pub sealed_secret: ByteVec,
-    /// Whether it may do everything: the key that was made with the cluster.
+    /// A root key has all permissions.
     #[n(1)]
     pub root: bool,
-    /// When it was made.
     #[n(2)]
     pub created: WallTime,
     /// The index at which its secret was last replaced.

@@ -1,77 +1,65 @@
-//! Access control lists: who may do what with a bucket or a version. What they mean is decided by the gateway; here is what
-//! is kept.
+//! The stored form of bucket and object ACLs. The gateway evaluates them.
 
 use minicbor::{Decode, Encode};
 
-/// The most grants of a list: what S3 allows.
+/// The S3 limit.
 pub const GRANTS_MAX: usize = 100;
 
-/// The longest id of a user, in bytes.
 pub const USER_ID_BYTES_MAX: usize = 128;
 
-/// Whom a grant is for.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Grantee {
-    /// One user, by id.
     #[n(0)]
     User(#[n(0)] String),
-    /// Everybody, known or not.
+    /// The S3 `AllUsers` group, which includes anonymous clients.
     #[n(1)]
     Everyone,
-    /// Everybody who signs with a key.
+    /// The S3 `AuthenticatedUsers` group.
     #[n(2)]
     Authenticated,
-    /// Whoever writes access logs.
+    /// The S3 `LogDelivery` group.
     #[n(3)]
     LogDelivery,
 }
 
-/// What is granted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Permission {
-    /// To list a bucket, to read an object.
+    /// List a bucket or read an object.
     #[n(0)]
     Read,
-    /// To put and delete objects in a bucket.
+    /// Put and delete objects in a bucket.
     #[n(1)]
     Write,
-    /// To read this list.
     #[n(2)]
     ReadAcl,
-    /// To write this list.
     #[n(3)]
     WriteAcl,
-    /// All of it.
     #[n(4)]
     FullControl,
 }
 
-/// One grant.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Grant {
-    /// Whom it is for.
     #[n(0)]
     pub grantee: Grantee,
-    /// What it allows.
     #[n(1)]
     pub permission: Permission,
 }
 
-/// A list. Where none is kept, the owner of the bucket has full control, and nobody else anything.
+/// An access control list. Without one, only the bucket owner has access.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct Acl {
-    /// Who owns it, where that is not the owner of the bucket.
+    /// `None` means the bucket owner.
     #[n(0)]
     pub owner: Option<String>,
-    /// What is granted.
     #[n(1)]
     pub grants: Vec<Grant>,
 }
 
 impl Acl {
-    /// Whether it is within its bounds.
+    /// Whether the ACL is within the size limits.
     pub fn is_bounded(&self) -> bool {
         let fits = |grant: &Grant| match &grant.grantee {
             Grantee::User(id) => id.len() <= USER_ID_BYTES_MAX,
@@ -81,7 +69,7 @@ impl Acl {
         owner && self.grants.len() <= GRANTS_MAX && self.grants.iter().all(fits)
     }
 
-    /// About how many bytes it has when encoded.
+    /// The estimated encoded size.
     pub fn weight(&self) -> usize {
         let of = |grant: &Grant| match &grant.grantee {
             Grantee::User(id) => id.len() + 10,

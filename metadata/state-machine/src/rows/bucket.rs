@@ -1,4 +1,4 @@
-//! Buckets: a name that points to an id, and an id under which everything else stands.
+//! Buckets. A name maps to a bucket id, and all other rows are keyed by that id.
 
 use cairn_core::{BucketId, BucketName, LogIndex, WallTime};
 use minicbor::{Decode, Encode};
@@ -7,45 +7,44 @@ use crate::row::{Row, Table, cbor_row};
 use crate::rows::lock::BucketLock;
 use crate::rows::upload::BucketUploadsRow;
 
-/// A quota on bytes alone allows one object for this many of its bytes, so that empty objects are not free...
+/// A byte quota without an object quota allows one object per this many bytes, so that empty objects are limited too.
 const BYTES_PER_IMPLIED_OBJECT: u64 = 512;
 
-/// ...but at least this many, so that an upload with the most parts always fits.
+/// Large enough for a multipart upload with the maximum number of parts.
 const IMPLIED_OBJECTS_MIN: u64 = 20_000;
 
-/// The id of a bucket that an operation of an entry makes: 48 bits of the entry's index, 16 of the operation's place, because
-/// one entry may make many. A million entries a second would use the 48 bits up in nine years.
+/// The id of the bucket created by an operation: 48 bits of log index and 16 bits of the operation's ordinal. At a
+/// million entries per second, 48 bits last nine years.
 pub fn made_by(index: LogIndex, operation: u16) -> BucketId {
-    assert!(index.0 < 1 << 48, "the log is longer than bucket ids reach");
+    assert!(index.0 < 1 << 48, "the log index must fit in the 48 bits of a bucket id");
     BucketId(index.0 << 16 | u64::from(operation))
 }
 
-/// The inverse of [`made_by`]: where the log says how a bucket is called.
+/// The inverse of [`bucket_id_at`]: the log position of the operation that created the bucket.
 pub fn made_at(bucket: BucketId) -> (LogIndex, u16) {
-    (LogIndex(bucket.0 >> 16), u16::try_from(bucket.0 & 0xFFFF).expect("16 bits are left"))
+    (LogIndex(bucket.0 >> 16), u16::try_from(bucket.0 & 0xFFFF).expect("masked to 16 bits"))
 }
 
-/// Whether a bucket keeps what is overwritten and deleted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Versioning {
-    /// Never switched on: one version a key.
+    /// Versioning was never enabled; each key has one version.
     #[n(0)]
     #[default]
     Off,
     /// Every write adds a version.
     #[n(1)]
     Enabled,
-    /// Writes replace the null version; older ones stay.
+    /// Writes replace the null version and keep all others.
     #[n(2)]
     Suspended,
 }
 
-/// How much a bucket may hold at most. None is as much as there is room for.
+/// The limits of a bucket. `None` means unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct Quota {
-    /// The sizes of all versions, and of the parts of uploads under way.
+    /// The total size of all versions and of the parts of uploads in progress.
     #[n(0)]
     pub bytes: Option<u64>,
     /// Versions, delete markers, uploads in progress and their parts.
@@ -70,32 +69,27 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// From a bucket's two ledgers.
     pub fn of(ledger: &BucketLedgerRow, uploads: &BucketUploadsRow) -> Self {
         Self { bytes: ledger.bytes + uploads.bytes, objects: ledger.versions + uploads.uploads + uploads.parts }
     }
 }
 
-/// A bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct BucketRow {
-    /// What people call it.
     #[n(0)]
     pub name: BucketName,
-    /// When it was made.
     #[n(1)]
     pub created: WallTime,
-    /// Who owns it: a user's id; before there were users, the access key that made it.
+    /// The owner's user id. In old rows, the access key that created the bucket.
     #[n(2)]
     pub owner: String,
-    /// Whether versions are kept.
     #[n(3)]
     pub versioning: Versioning,
-    /// Whether versions can be locked. Every write looks at it, so it stands here and not among the configurations.
+    /// The Object Lock configuration. It is stored here, not in a configuration row, because every write needs it.
     #[n(4)]
     pub lock: Option<BucketLock>,
-    /// What it may hold at most. Every write looks at it.
+    /// Stored here because every write needs it.
     #[n(5)]
     pub quota: Option<Quota>,
     /// The index at which its ACL, policy, public access block or ownership controls last changed.
@@ -122,10 +116,9 @@ impl Row for BucketRow {
     cbor_row!();
 }
 
-/// Which bucket a name means.
+/// Maps a bucket name to its id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct BucketNameRow {
-    /// The bucket.
     #[n(0)]
     pub id: BucketId,
 }
@@ -145,7 +138,7 @@ impl Row for BucketNameRow {
     cbor_row!();
 }
 
-/// What a bucket holds. Kept by the same operations that change it (invariant 11).
+/// A bucket's usage counters, updated atomically with the rows that they count (invariant 11).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct BucketLedgerRow {
     /// Keys whose newest version is an object.

@@ -1,5 +1,4 @@
-//! What is configured for a bucket beside its versioning: one row for each kind of thing, so that a write, which looks at
-//! the bucket, does not carry it all along.
+//! Bucket configurations. Each kind has its own row, which keeps the bucket row small for the write path.
 
 use cairn_core::BucketId;
 use minicbor::{Decode, Encode};
@@ -12,48 +11,36 @@ use crate::rows::lifecycle::LifecycleRule;
 use crate::rows::profile::ProfileId;
 use crate::rows::website::Website;
 
-/// The most bytes of one configuration.
 pub const CONFIG_BYTES_MAX: usize = 64 * 1024;
 
-/// The kinds of things that can be configured. Numbers are never used again.
+/// The kinds of bucket configuration. Values are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(index_only)]
 #[repr(u8)]
 pub enum ConfigKind {
-    /// Tags of the bucket.
     #[n(1)]
     Tags = 1,
-    /// Who may do what.
     #[n(2)]
     Acl = 2,
-    /// Cross-origin rules.
     #[n(3)]
     Cors = 3,
-    /// A policy.
     #[n(4)]
     Policy = 4,
-    /// What the public may never have, whatever lists and policies say.
     #[n(5)]
     PublicAccess = 5,
-    /// Who owns what others put.
     #[n(6)]
     Ownership = 6,
-    /// What goes by itself.
     #[n(7)]
     Lifecycle = 7,
-    /// What it is as a website.
     #[n(8)]
     Website = 8,
-    /// The profile of what is put without a storage class.
     #[n(10)]
     Profile = 10,
-    /// How what is put without a word about it is encrypted.
     #[n(11)]
     Encryption = 11,
 }
 
 impl ConfigKind {
-    /// All kinds.
     pub const ALL: &[Self] = &[
         Self::Tags,
         Self::Acl,
@@ -72,89 +59,82 @@ impl ConfigKind {
     }
 }
 
-/// What is kept from the public.
+/// The S3 Block Public Access settings.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct PublicAccessBlock {
-    /// Lists that grant the public something are refused.
+    /// `BlockPublicAcls`.
     #[n(0)]
     pub block_acls: bool,
-    /// What lists grant the public counts for nothing.
+    /// `IgnorePublicAcls`.
     #[n(1)]
     pub ignore_acls: bool,
-    /// Policies that allow the public something are refused.
+    /// `BlockPublicPolicy`.
     #[n(2)]
     pub block_policy: bool,
-    /// Where the policy allows the public something, it allows only the owner.
+    /// `RestrictPublicBuckets`.
     #[n(3)]
     pub restrict: bool,
 }
 
-/// Who owns what others put into a bucket.
+/// The S3 Object Ownership setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Ownership {
-    /// The bucket's owner; lists count for nothing.
+    /// The bucket owner owns all objects, and ACLs are ignored.
     #[n(0)]
     OwnerEnforced,
-    /// The bucket's owner, where the writer grants full control.
+    /// The bucket owner owns objects that are written with a grant of full control.
     #[n(1)]
     OwnerPreferred,
-    /// Whoever put it.
+    /// The writer owns the object.
     #[n(2)]
     Writer,
 }
 
-/// The profile of a bucket.
+/// A bucket's default profile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct BucketProfile {
-    /// What is put without a storage class gets this one.
+    /// Applies to objects written without a storage class.
     #[n(0)]
     pub profile: ProfileId,
-    /// Whether everything that was there before has it, too; until then it is being re-encoded.
+    /// Whether all existing data has been re-encoded to this profile.
     #[n(1)]
     pub recoded: bool,
-    /// That it may survive fewer losses than STANDARD promises: somebody has seen what that means.
+    /// The operator confirmed that the profile may tolerate fewer failures than STANDARD.
     #[n(2)]
     pub lowers: bool,
 }
 
-/// One configuration.
+/// One bucket configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum BucketConfig {
     /// Names and values, sorted by name; at most 50.
     #[n(1)]
     Tags(#[n(0)] Vec<(String, String)>),
-    /// Its access control list.
     #[n(2)]
     Acl(#[n(0)] Acl),
     /// At most 100 rules.
     #[n(3)]
     Cors(#[n(0)] Vec<CorsRule>),
-    /// The document, as it was sent.
+    /// The policy document as the client sent it.
     #[n(4)]
     Policy(#[n(0)] String),
-    /// What is kept from the public.
     #[n(5)]
     PublicAccess(#[n(0)] PublicAccessBlock),
-    /// Who owns what others put.
     #[n(6)]
     Ownership(#[n(0)] Ownership),
     /// At most 1,000 rules.
     #[n(7)]
     Lifecycle(#[n(0)] Vec<LifecycleRule>),
-    /// What it is as a website.
     #[n(8)]
     Website(#[n(0)] Website),
-    /// The profile of what is put without a storage class.
     #[n(10)]
     Profile(#[n(0)] BucketProfile),
-    /// How what is put without a word about it is encrypted.
     #[n(11)]
     Encryption(#[n(0)] DefaultEncryption),
 }
 
 impl BucketConfig {
-    /// Of which kind it is.
     pub fn kind(&self) -> ConfigKind {
         match self {
             Self::Tags(_) => ConfigKind::Tags,
@@ -171,10 +151,8 @@ impl BucketConfig {
     }
 }
 
-/// A configuration of a bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct BucketConfigRow {
-    /// What it says.
     #[n(0)]
     pub config: BucketConfig,
 }

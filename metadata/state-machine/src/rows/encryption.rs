@@ -1,73 +1,68 @@
-//! How the bytes of a version are encrypted, and how those are to be that come without a word about it.
+//! Metadata for encryption at rest, and a bucket's default encryption.
 //!
-//! ```text
-//! bytes <- data key, drawn for one object or upload <- sealed with a master key, or with the customer's: this stands here
-//! ```
+//! Each object or upload is encrypted with its own random data key. The row stores that key wrapped with a master key
+//! or with the customer's key.
 
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
-/// The longest name of a master key.
 pub const MASTER_KEY_NAME_BYTES_MAX: usize = 128;
 
-/// More bytes than a sealed data key has.
 const SEALED_KEY_BYTES_MAX: usize = 128;
 
-/// The longest name of a key that a bucket's configuration may have: as clients write it, with whatever stands before it.
+/// The limit for a key id in a bucket configuration, including any prefix that the client sends.
 const KEY_ID_BYTES_MAX: usize = 2048;
 
-/// Whose key seals the data key.
+/// The source of the key that wraps the data key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum KeyHolder {
-    /// The customer has it, and sends it with every request: SSE-C.
+    /// SSE-C: the client sends the key with every request.
     #[n(0)]
     Customer,
-    /// The server has it, and chose it: SSE-S3.
+    /// SSE-S3: the server chooses a master key.
     #[n(1)]
     Server,
-    /// The server has it, and whoever wrote the object could choose one by its name: SSE-KMS.
+    /// SSE-KMS: the client may choose a master key by name.
     #[n(2)]
     Named,
 }
 
-/// How the bytes of a version are encrypted.
+/// How a version is encrypted.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct Encryption {
-    /// Whose key seals the data key.
     #[n(0)]
     pub holder: KeyHolder,
-    /// The name of the master key; none where it is the customer's.
+    /// The name of the master key; `None` for SSE-C.
     #[n(1)]
     pub master: Option<String>,
-    /// The data key, sealed.
+    /// The wrapped data key.
     #[n(2)]
     pub sealed: ByteVec,
 }
 
-/// How the bytes of new objects of a bucket are encrypted, unless their writer says another way.
+/// The encryption of new objects whose request specifies none.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct DefaultEncryption {
-    /// Whose key seals data keys; never the customer's.
+    /// Never [`KeyHolder::Customer`].
     #[n(0)]
     pub holder: KeyHolder,
-    /// The key that was named, as it was written.
+    /// The key id as the client sent it.
     #[n(1)]
     pub key: Option<String>,
-    /// `BucketKeyEnabled`. Only shown again: it saves calls to a key service, and there is none.
+    /// `BucketKeyEnabled`. It is only echoed back, because there is no external key service.
     #[n(2)]
     pub bucket_key: bool,
 }
 
 impl Encryption {
-    /// About how many bytes it has when encoded.
+    /// The estimated encoded size.
     pub fn weight(&self) -> usize {
         12 + self.master.as_ref().map_or(0, String::len) + self.sealed.len()
     }
 
-    /// Whether it is one that a version may have.
     pub fn is_sound(&self) -> bool {
         let named = self.master.as_ref().map_or(0, String::len);
         (self.holder == KeyHolder::Customer) == self.master.is_none()
@@ -77,12 +72,11 @@ impl Encryption {
 }
 
 impl DefaultEncryption {
-    /// About how many bytes it has when encoded.
+    /// The estimated encoded size.
     pub fn weight(&self) -> usize {
         16 + self.key.as_ref().map_or(0, String::len)
     }
 
-    /// Whether it is one that a bucket may have.
     pub fn is_sound(&self) -> bool {
         let named = self.key.as_ref().map_or(0, String::len);
         self.holder != KeyHolder::Customer && named <= KEY_ID_BYTES_MAX

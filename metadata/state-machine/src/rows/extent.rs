@@ -1,4 +1,4 @@
-//! Extents: where named bytes are at the moment, and how many refer to them.
+//! Extents: the current location and reference count of each immutable piece of object data.
 
 use cairn_core::{ExtentId, StripeId, WriteId};
 use minicbor::bytes::ByteVec;
@@ -7,47 +7,42 @@ use minicbor::{Decode, Encode};
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::profile::ProfileId;
 
-/// The most bytes of one extent that stands in its row: they travel in the log, and a row is read whole.
+/// Inline extents must be small, because they pass through the log and a row is always read whole.
 pub const HERE_BYTES_MAX: u32 = 64 * 1024;
 
-/// Where the bytes of an extent are.
+/// Where the data of an extent is stored.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum ExtentPlace {
-    /// In this row: as durable as the commit that brought them.
+    /// In this row, and therefore as durable as the commit.
     #[n(0)]
     Here {
-        /// The bytes.
         #[n(0)]
         bytes: ByteVec,
-        /// Their blake3: what a reader checks, as no block checksum covers them.
+        /// The BLAKE3 hash of `bytes`. Readers verify it, because no block checksum covers inline data.
         #[cbor(n(1), with = "minicbor::bytes")]
         hash: [u8; 32],
     },
-    /// In a stripe.
     #[n(1)]
     Stripe {
-        /// Which one.
         #[n(0)]
         stripe: StripeId,
-        /// Where in its data they begin.
+        /// The offset in the stripe's data.
         #[n(1)]
         offset: u64,
     },
 }
 
-/// An extent. It lives or dies whole.
+/// An extent. It is freed only as a whole.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ExtentRow {
-    /// Where the bytes are.
     #[n(0)]
     pub place: ExtentPlace,
-    /// How many there are.
     #[n(1)]
     pub length: u32,
-    /// How many ranges of versions and of manifest pages name it; at zero the row goes.
+    /// The number of ranges in versions, parts and manifest pages that reference it. The row is deleted at zero.
     #[n(2)]
     pub references: u32,
-    /// What was asked for when they were written: a rewrite keeps to it.
+    /// The profile requested by the writer. Rewrites preserve it.
     #[n(3)]
     pub profile: ProfileId,
 }

@@ -1,36 +1,33 @@
-//! Garbage: chunks that nothing refers to any more. The only road to deletion (invariant 7).
+//! The garbage collection queue. A chunk may be deleted only through a row of this table (invariant 7).
 
 use cairn_core::{ChunkName, DriveId, LogIndex};
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
 
-/// A chunk to be deleted, ordered by where in the log it became garbage.
+/// An unreferenced chunk, ordered by the log index at which it became garbage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct GarbageKey {
-    /// Where in the log.
     #[n(0)]
     pub index: LogIndex,
-    /// Which chunk.
     #[cbor(n(1), with = "chunk_name")]
     pub chunk: ChunkName,
 }
 
 impl GarbageKey {
-    /// The inverse of the row's key behind the table's byte.
+    /// Parses a key without its table byte.
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         let (index, chunk) = bytes.split_at_checked(8)?;
         Some(Self { index: LogIndex(u64::from_be_bytes(index.try_into().ok()?)), chunk: ChunkName::from_slice(chunk)? })
     }
 }
 
-/// Where the chunk is and what it takes.
+/// The location and size of a garbage chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct GarbageRow {
-    /// The drive that holds it.
     #[n(0)]
     pub drive: DriveId,
-    /// Its bytes, for the ledger; zero for an orphan that the ledger never counted.
+    /// Zero for an orphan, whose size the drive's ledger never counted.
     #[n(1)]
     pub bytes: u32,
 }
@@ -51,7 +48,7 @@ impl Row for GarbageRow {
     cbor_row!();
 }
 
-/// A chunk's name as CBOR bytes.
+/// Encodes a chunk name as a CBOR byte string.
 pub(crate) mod chunk_name {
     use cairn_core::ChunkName;
     use minicbor::decode::Error;

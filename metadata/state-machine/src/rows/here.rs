@@ -1,6 +1,7 @@
-//! Extents whose bytes stand in the metadata: which there are, and how much they are together. A small write commits its
-//! bytes with its operation, and a rewrite moves them into full stripes later; this is how the rewrite finds them, without
-//! looking through all extents, and how a writer knows when there are enough.
+//! The index and total size of inline extents.
+//!
+//! A small write commits its data in the metadata, and a rewrite later packs it into full stripes. The index lets the
+//! rewrite find these extents without scanning all extents. The total lets writers limit how much data is inline.
 
 use cairn_core::{BucketId, ExtentId, ObjectKey, VersionId};
 use minicbor::{Decode, Encode};
@@ -8,20 +9,18 @@ use minicbor::{Decode, Encode};
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::extent::ExtentRow;
 
-/// An extent whose bytes stand in its row, and the object that brought it: a stripe's table of contents names it.
+/// An inline extent and the object that created it, which the rewrite records in the stripe's table of contents.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct HereRow {
-    /// The bucket.
     #[n(0)]
     pub bucket: BucketId,
-    /// The key.
     #[n(1)]
     pub key: ObjectKey,
-    /// The version that it came with; none where it came as a part of an upload.
+    /// `None` if it was written as a part of a multipart upload.
     #[n(2)]
     pub version: Option<VersionId>,
-    /// The number of the part, where it came as a part of an upload.
+    /// The part number, if it was written as a part.
     #[n(3)]
     pub part: Option<u16>,
 }
@@ -45,13 +44,11 @@ impl Row for HereRow {
     cbor_row!();
 }
 
-/// How much stands in the metadata. No row while nothing does.
+/// The totals of all inline extents. The row is absent if there are none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct HereLedgerRow {
-    /// How many extents.
     #[n(0)]
     pub extents: u64,
-    /// Their bytes.
     #[n(1)]
     pub bytes: u64,
 }

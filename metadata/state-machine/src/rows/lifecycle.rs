@@ -1,18 +1,18 @@
-//! Lifecycle rules of a bucket: what goes by itself, and when. Pure: the gateway tells clients, the repair daemon does it.
+//! Lifecycle rules and the computation of expiration times. The gateway reports these times to clients, and the repair
+//! daemon deletes what has expired.
 //!
-//! ```text
-//! what happened (put, replaced, begun) + days -> the next midnight (UTC) behind that: from then on it is due
-//! ```
+//! A period of days starts when a version is created or replaced, or an upload is initiated. It is rounded up to the
+//! next midnight UTC.
 
 use cairn_core::WallTime;
 use minicbor::{Decode, Encode};
 
 use crate::rows::object::Attributes;
 
-/// The most rules of a bucket: what S3 allows.
+/// The S3 limit.
 pub const LIFECYCLE_RULES_MAX: usize = 1000;
 
-/// How long the days of rules are. Anything but a day is for whoever wants to see rules at work.
+/// The length of a lifecycle day. Tests and demonstrations shorten it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Day {
     millis: u64,
@@ -25,93 +25,87 @@ impl Default for Day {
 }
 
 impl Day {
-    /// A day of so many seconds, one at least.
+    /// A day of this many seconds, at least one.
     pub fn of_seconds(seconds: u32) -> Self {
         Self { millis: u64::from(seconds.max(1)) * 1000 }
     }
 
-    /// Which day a moment belongs to. What is due changes only from one to the next.
+    /// The number of the day that contains `time`. Age-based rules become due only when it changes.
     pub fn number(self, time: WallTime) -> u64 {
         time.0 / self.millis
     }
 
-    /// The first midnight at which so many days have passed.
+    /// The first midnight that is at least `days` days after `time`.
     pub fn after(self, time: WallTime, days: u32) -> WallTime {
         let passed = time.0.saturating_add(u64::from(days).saturating_mul(self.millis));
         WallTime(passed.div_ceil(self.millis).saturating_mul(self.millis))
     }
 }
 
-/// One rule.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct LifecycleRule {
-    /// What people call it.
     #[n(0)]
     pub id: String,
-    /// Whether it does anything.
     #[n(1)]
     pub enabled: bool,
-    /// What it is for.
     #[n(2)]
     pub filter: LifecycleFilter,
-    /// When the newest version goes.
     #[n(3)]
     pub expiration: Option<Expiration>,
-    /// When older versions go.
     #[n(4)]
     pub noncurrent: Option<NoncurrentExpiration>,
-    /// How many days after its beginning an upload is given up that nobody has completed.
+    /// Incomplete multipart uploads are aborted this many days after initiation.
     #[n(5)]
     pub abort_uploads_days: Option<u32>,
 }
 
-/// When the newest version of a key goes.
+/// When the current version of a key expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum Expiration {
-    /// So many days after it was put. A delete marker of that age that nothing else is left of goes, too.
+    /// This many days after creation. Also applies to a delete marker that is the key's only version.
     #[n(0)]
     Days(#[n(0)] u32),
-    /// From this moment on, whenever it was put.
+    /// From this date on, regardless of age.
     #[n(1)]
     Date(#[n(0)] WallTime),
-    /// Delete markers of which nothing else is left, at once.
+    /// `ExpiredObjectDeleteMarker`: a delete marker expires as soon as it is the key's only version.
     #[n(2)]
     LoneMarkers,
-    /// Never. Clients say so of delete markers, and expect to read it again.
+    /// `ExpiredObjectDeleteMarker` set to false. It is stored because clients expect to read it back.
     #[n(3)]
     Never,
 }
 
-/// When older versions of a key go.
+/// When noncurrent versions expire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct NoncurrentExpiration {
-    /// How many days after a newer one took their place.
+    /// Days since the version became noncurrent.
     #[n(0)]
     pub days: Option<u32>,
-    /// How many of them stay whatever their age, the newest ones.
+    /// This many of the newest noncurrent versions are kept regardless of age.
     #[n(1)]
     pub kept: Option<u32>,
 }
 
-/// How a filter was written: it is shown as it was.
+/// The XML form in which the client sent a filter, so that it can be returned unchanged.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum FilterForm {
-    /// As a `Filter` with one condition or none.
+    /// A `Filter` with at most one condition.
     #[n(0)]
     #[default]
     One,
-    /// As a `Filter` with several, in an `And`.
+    /// A `Filter` with an `And`.
     #[n(1)]
     And,
-    /// As a `Prefix` of the rule, without a `Filter`: the form of old.
+    /// The deprecated `Prefix` element without a `Filter`.
     #[n(2)]
     Prefix,
 }
 
-/// What filters look at of an object.
+/// The object attributes that filters test.
 #[derive(Debug, Clone, Copy)]
 pub struct Looks<'o> {
     bytes: u64,
@@ -124,43 +118,38 @@ impl<'o> From<&'o Attributes> for Looks<'o> {
     }
 }
 
-/// A version of a key; a delete marker where it has no looks.
+/// A version to evaluate rules against. `object` is `None` for a delete marker.
 #[derive(Debug, Clone, Copy)]
 pub struct Seen<'o> {
-    /// What it looks like.
     pub object: Option<Looks<'o>>,
-    /// What its age is counted from: when it was put, or when a newer one took its place.
+    /// The start of its age: when it was created, or when it became noncurrent.
     pub since: WallTime,
 }
 
-/// What a rule is for: whatever fits all that is said here.
+/// Selects the objects that satisfy all of its conditions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct LifecycleFilter {
-    /// How it was written.
     #[n(0)]
     pub form: FilterForm,
-    /// What keys begin with.
     #[n(1)]
     pub prefix: Option<String>,
-    /// Tags that objects have.
     #[n(2)]
     pub tags: Vec<(String, String)>,
-    /// Objects have more bytes.
+    /// `ObjectSizeGreaterThan`.
     #[n(3)]
     pub bytes_above: Option<u64>,
-    /// Objects have fewer bytes.
+    /// `ObjectSizeLessThan`.
     #[n(4)]
     pub bytes_below: Option<u64>,
 }
 
 impl LifecycleFilter {
-    /// What fitting keys begin with.
     pub fn prefix(&self) -> &str {
         self.prefix.as_deref().unwrap_or_default()
     }
 
-    /// Whether it says something that only objects have: delete markers and uploads fit no such filter.
+    /// Whether it tests tags or size. Such a filter never matches delete markers or uploads.
     pub fn is_of_objects(&self) -> bool {
         !self.tags.is_empty() || self.bytes_above.is_some() || self.bytes_below.is_some()
     }
@@ -177,13 +166,12 @@ impl LifecycleFilter {
 }
 
 impl LifecycleRule {
-    /// About how many bytes it has when encoded.
+    /// The estimated encoded size.
     pub fn weight(&self) -> usize {
         let tags: usize = self.filter.tags.iter().map(|(name, value)| name.len() + value.len() + 7).sum();
         96 + self.id.len() + self.filter.prefix().len() + tags
     }
 
-    /// When the newest version of a key goes, if it does.
     fn newest_goes(&self, day: Day, key: &str, newest: Seen<'_>) -> Option<WallTime> {
         match self.expiration.filter(|_| self.enabled && self.filter.fits(key, newest.object))? {
             Expiration::Days(days) => Some(day.after(newest.since, days)),
@@ -200,8 +188,8 @@ impl LifecycleRule {
     }
 }
 
-/// When the newest version of a key goes, and by which rule: the first of those by which it goes earliest. Of a delete marker
-/// this holds only where it is all that is left.
+/// The earliest expiration of a key's current version and its rule; the first rule wins if several are equal. For a
+/// delete marker, the result applies only if the key has no other version.
 pub fn newest_goes<'r>(
     rules: &'r [LifecycleRule],
     day: Day,
@@ -212,12 +200,12 @@ pub fn newest_goes<'r>(
     due.min_by_key(|(time, _)| *time)
 }
 
-/// When an older version goes, of which so many of its key are newer that are older versions, too.
+/// When a noncurrent version expires. `newer` is the number of newer noncurrent versions of its key.
 pub fn older_goes(rules: &[LifecycleRule], day: Day, key: &str, older: Seen<'_>, newer: u32) -> Option<WallTime> {
     rules.iter().filter_map(|rule| rule.older_goes(day, key, older, newer)).min()
 }
 
-/// When an upload is given up, and by which rule.
+/// When an incomplete upload is aborted, and by which rule.
 pub fn upload_goes<'r>(
     rules: &'r [LifecycleRule],
     day: Day,
@@ -235,7 +223,7 @@ mod tests {
 
     const DAY: u64 = 24 * 3600 * 1000;
 
-    /// 10:30 on some day.
+    /// 10:30 UTC.
     const PUT: WallTime = WallTime(20_000 * DAY + DAY * 7 / 16);
 
     fn midnight(days: u64) -> WallTime {
@@ -264,24 +252,24 @@ mod tests {
     }
 
     #[test]
-    fn days_end_at_the_next_midnight() {
+    fn days_round_up_to_midnight() {
         let day = Day::default();
-        assert_eq!(day.after(PUT, 3), midnight(4), "put at 10:30, three days later it is 10:30, too");
-        assert_eq!(day.after(midnight(0), 3), midnight(3), "a midnight is its own");
+        assert_eq!(day.after(PUT, 3), midnight(4), "10:30 three days later rounds up");
+        assert_eq!(day.after(midnight(0), 3), midnight(3), "midnight is not rounded up");
         assert_eq!(day.after(PUT, 0), midnight(1));
         assert_eq!(day.after(WallTime(u64::MAX), u32::MAX), WallTime(u64::MAX));
         assert_eq!(Day::of_seconds(10).after(WallTime(10_001), 1), WallTime(30_000));
     }
 
     #[test]
-    fn the_earliest_rule_counts_and_of_equals_the_first() {
+    fn earliest_expiration_wins_then_first_rule() {
         let day = Day::default();
         let with = |id, days| LifecycleRule { expiration: Some(Expiration::Days(days)), ..rule(id) };
         let rules =
             [with("late", 9), with("one", 3), with("other", 3), LifecycleRule { enabled: false, ..with("off", 1) }];
         let due = newest_goes(&rules, day, "k", object(5, &[])).map(|(time, rule)| (time, rule.id.as_str()));
         assert_eq!(due, Some((midnight(4), "one")));
-        assert_eq!(newest_goes(&rules, day, "k", MARKER).unwrap().0, midnight(4), "a lone marker of that age");
+        assert_eq!(newest_goes(&rules, day, "k", MARKER).unwrap().0, midnight(4), "a delete marker expires by age too");
         let dated = [LifecycleRule { expiration: Some(Expiration::Date(midnight(1))), ..rule("d") }];
         assert_eq!(newest_goes(&dated, day, "k", object(5, &[])).unwrap().0, midnight(1));
         assert_eq!(newest_goes(&dated, day, "k", MARKER), None);
@@ -293,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_fits_what_has_all_that_it_says() {
+    fn filter_requires_all_conditions() {
         let filter = LifecycleFilter {
             form: FilterForm::And,
             prefix: Some("logs/".into()),
@@ -312,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn older_versions_go_by_age_and_number() {
+    fn noncurrent_versions_expire_by_age_and_count() {
         let goes = |days, kept, newer| {
             let rules = [LifecycleRule { noncurrent: Some(NoncurrentExpiration { days, kept }), ..rule("n") }];
             older_goes(&rules, Day::default(), "k", object(5, &[]), newer)
@@ -324,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn uploads_are_given_up() {
+    fn incomplete_uploads_expire() {
         let rules = [LifecycleRule { abort_uploads_days: Some(7), ..rule("u") }];
         assert_eq!(upload_goes(&rules, Day::default(), "k", PUT).unwrap().0, midnight(8));
         let tagged = LifecycleFilter { tags: vec![("a".into(), "1".into())], ..LifecycleFilter::default() };

@@ -1,58 +1,53 @@
-//! Locks: what keeps a version from going, whoever asks (invariant 12).
+//! S3 Object Lock: retention and legal holds (invariant 12).
 //!
 //! ```text
-//! bucket: locked from some moment on, for ever        -> its versions are kept, and may be retained or held
-//! version: retained until a moment, governance        -> may go earlier for whoever may bypass governance
-//!          retained until a moment, compliance        -> may not go earlier for anybody; only prolonged
-//!          on legal hold                              -> may not go before the hold is lifted
+//! bucket with Object Lock (permanent)  versioning stays enabled; versions may be retained or held
+//! governance retention                 deletable early only with permission to bypass governance
+//! compliance retention                 never deletable early; can only be extended
+//! legal hold                           not deletable until the hold is removed
 //! ```
 
 use cairn_core::WallTime;
 use minicbor::{Decode, Encode};
 
-/// The milliseconds of a day.
 const DAY_MILLIS: u64 = 24 * 60 * 60 * 1000;
 
-/// The most days of a default retention: a hundred years.
+/// The longest default retention: 100 years.
 pub const RETENTION_DAYS_MAX: u32 = 36_500;
 
-/// How strictly a version is retained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum RetentionMode {
-    /// Whoever may bypass it can delete the version, or retain it shorter.
+    /// A user with the bypass permission can delete the version or shorten its retention.
     #[n(0)]
     Governance,
-    /// Nobody can.
+    /// No user can delete the version or shorten its retention.
     #[n(1)]
     Compliance,
 }
 
-/// Until when a version is retained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Retention {
-    /// How strictly.
     #[n(0)]
     pub mode: RetentionMode,
-    /// Until when, by the leader's calendar.
+    /// Compared with [`Batch::lock_time`](crate::Batch::lock_time).
     #[n(1)]
     pub until: WallTime,
 }
 
-/// What keeps one version.
+/// The Object Lock state of one version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct VersionLock {
-    /// Until when.
     #[n(0)]
     pub retention: Option<Retention>,
-    /// Whether it is on legal hold. None where that was never said.
+    /// `None` if a legal hold was never set.
     #[n(1)]
     pub legal_hold: Option<bool>,
 }
 
 impl VersionLock {
-    /// Whether it keeps the version now from whoever asks.
+    /// Whether the version is protected from deletion at `now`.
     pub fn keeps(&self, now: WallTime, bypass: Option<Bypass>) -> bool {
         let retained = self.retention.filter(|retention| retention.until > now);
         let retained = match (retained.map(|retention| retention.mode), bypass) {
@@ -62,7 +57,7 @@ impl VersionLock {
         retained || self.legal_hold == Some(true)
     }
 
-    /// Whether the retention may be changed to another one now, by whoever asks. Longer and as strict is always allowed.
+    /// Whether the retention may be replaced with `next`. Extending it in the same mode is always allowed.
     pub fn allows(&self, next: Option<Retention>, now: WallTime, bypass: Option<Bypass>) -> bool {
         let Some(held) = self.retention.filter(|retention| retention.until > now) else { return true };
         let prolongs = next.is_some_and(|next| next.mode == held.mode && next.until >= held.until);
@@ -70,39 +65,35 @@ impl VersionLock {
     }
 }
 
-/// What whoever asks may override. The gateway judges whether it may.
+/// A protection that the request overrides. The gateway checks the permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Bypass {
-    /// Retention in governance mode.
     #[n(0)]
     Governance,
 }
 
-/// How long versions are retained that say nothing of it themselves.
+/// The length of a default retention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum Period {
-    /// So many days.
     #[n(0)]
     Days(#[n(0)] u32),
-    /// So many years, of 365 days each.
+    /// Years of 365 days.
     #[n(1)]
     Years(#[n(0)] u32),
 }
 
-/// The retention of versions that bring none.
+/// The retention of versions that are written without one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct DefaultRetention {
-    /// How strictly.
     #[n(0)]
     pub mode: RetentionMode,
-    /// How long.
     #[n(1)]
     pub period: Period,
 }
 
 impl DefaultRetention {
-    /// How many days it lasts: at least one and at most [`RETENTION_DAYS_MAX`], or it is none.
+    /// The length in days, or `None` if it is outside 1 to [`RETENTION_DAYS_MAX`].
     pub fn days(&self) -> Option<u32> {
         let days = match self.period {
             Period::Days(days) => days,
@@ -111,18 +102,17 @@ impl DefaultRetention {
         (1..=RETENTION_DAYS_MAX).contains(&days).then_some(days)
     }
 
-    /// The retention of a version that is made now.
+    /// The retention of a version created at `now`.
     pub fn from(&self, now: WallTime) -> Retention {
-        let days = self.days().expect("the state machine takes no other");
+        let days = self.days().expect("the state machine rejects invalid periods");
         Retention { mode: self.mode, until: WallTime(now.0.saturating_add(u64::from(days) * DAY_MILLIS)) }
     }
 }
 
-/// That a bucket's versions can be locked. There is no way back.
+/// A bucket's Object Lock configuration. It cannot be removed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct BucketLock {
-    /// What holds for versions that bring no retention.
     #[n(0)]
     pub default: Option<DefaultRetention>,
 }
@@ -139,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_over_or_may_be_bypassed_lets_go() {
+    fn lock_prevents_delete_unless_expired_or_bypassed() {
         use RetentionMode::{Compliance, Governance};
         for (lock, plain, bypassing) in [
             (VersionLock::default(), false, false),
@@ -156,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn retention_is_only_prolonged_unless_governance_is_bypassed() {
+    fn retention_can_only_be_extended_without_bypass() {
         use RetentionMode::{Compliance, Governance};
         let next = |mode, until| Some(Retention { mode, until: WallTime(until) });
         for (held, next, plain, bypassing) in [

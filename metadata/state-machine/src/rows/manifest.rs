@@ -1,7 +1,8 @@
-//! Manifests: the lists of extents of objects that are too long for their own row, in pages, so that no operation is. The
-//! pages of an object that was uploaded in parts name the parts, and each part names its extents or a manifest of them.
+//! Manifests: the extent lists of objects that are too large to list in their own row.
 //!
-//! A manifest is pending while a stream adds pages to it, then referred to by versions, then retired page by page.
+//! A manifest is split into pages so that each operation stays bounded. The pages of a multipart object list parts, and
+//! each part has its own extents or manifest. A manifest is pending while pages are added, then referenced by versions,
+//! and finally retired page by page.
 
 use cairn_core::{SessionId, VersionId, WriteId};
 use minicbor::{Decode, Encode};
@@ -10,56 +11,51 @@ use crate::row::{Row, Table, cbor_row};
 use crate::rows::object::{Checksum, Content, ExtentRange};
 use crate::rows::upload::UploadId;
 
-/// The name of a manifest: the write that began it.
+/// Identifies a manifest by the write that created it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct ManifestId(#[n(0)] pub WriteId);
 
-/// What a manifest is at the moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum ManifestState {
-    /// A session is adding pages. When the session ends, it is retired.
+    /// This session is adding pages. If it ends first, the manifest is retired.
     #[n(0)]
     Pending(#[n(0)] SessionId),
-    /// So many versions, parts of uploads and pages that name parts refer to it.
+    /// The number of versions, parts and pages of parts that reference it.
     #[n(1)]
     Referenced(#[n(0)] u32),
-    /// It is being taken apart.
+    /// Its pages are being released.
     #[n(2)]
     Retiring,
 }
 
-/// The head of a manifest.
+/// The header of a manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct ManifestRow {
-    /// What it is at the moment.
     #[n(0)]
     pub state: ManifestState,
-    /// How many pages there are.
     #[n(1)]
     pub pages: u32,
-    /// How many bytes they name together.
+    /// The total size of the content.
     #[n(2)]
     pub bytes: u64,
-    /// Where the pages name parts of an upload; none where they name extents.
+    /// Set if the pages list parts instead of extents.
     #[n(3)]
     pub parts: Option<PartsOf>,
 }
 
-/// What is known of a manifest that names parts.
+/// The header fields of a manifest of parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct PartsOf {
-    /// The upload whose parts they are.
     #[n(0)]
     pub upload: UploadId,
-    /// How many there are.
     #[n(1)]
     pub count: u16,
-    /// The number of the last one.
+    /// The highest part number.
     #[n(2)]
     pub last: u16,
-    /// Where in the log its first page came: parts that were replaced later are not in it.
+    /// The log position of its first page. A part replaced after this position invalidates the manifest.
     #[n(3)]
     pub since: VersionId,
 }
@@ -79,10 +75,10 @@ impl Row for ManifestRow {
     cbor_row!();
 }
 
-/// One page: extents in the order of the object's bytes.
+/// A page of extent ranges, in object order.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ManifestPageRow {
-    /// Where in the object the page begins.
+    /// The object offset at which the page starts.
     #[n(0)]
     pub offset: u64,
     /// At most [`MANIFEST_PAGE_RANGES_MAX`](cairn_core::units::MANIFEST_PAGE_RANGES_MAX).
@@ -112,27 +108,23 @@ impl Row for ManifestPageRow {
     cbor_row!();
 }
 
-/// A part of an object that was uploaded in parts.
+/// One part of a completed multipart object.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct PartOfObject {
-    /// The number that the client gave it.
     #[n(0)]
     pub number: u16,
-    /// How many bytes.
     #[n(1)]
     pub size: u64,
-    /// The checksum that was verified when it came.
     #[n(2)]
     pub checksum: Option<Checksum>,
-    /// Its bytes.
     #[n(3)]
     pub content: Content,
 }
 
-/// One page: parts in the order of their numbers, which is that of the object's bytes.
+/// A page of parts, in ascending part number.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ManifestPartsRow {
-    /// Where in the object the page begins.
+    /// The object offset at which the page starts.
     #[n(0)]
     pub offset: u64,
     /// At most [`MANIFEST_PAGE_PARTS_MAX`](cairn_core::units::MANIFEST_PAGE_PARTS_MAX).
@@ -162,10 +154,10 @@ impl Row for ManifestPartsRow {
     cbor_row!();
 }
 
-/// A manifest that nothing refers to any more and that is being taken apart in bounded steps.
+/// The progress of releasing an unreferenced manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct RetirementRow {
-    /// Pages below this one are gone already.
+    /// Lower pages have been released.
     #[n(0)]
     pub next_page: u32,
 }

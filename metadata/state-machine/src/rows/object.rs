@@ -1,5 +1,5 @@
-//! Objects: the newest version of each key in one table, older ones in another, so that a listing touches only what it
-//! shows.
+//! Object versions. Current and noncurrent versions are in separate tables, so that a listing reads only the rows that
+//! it returns.
 
 use core::fmt;
 
@@ -14,78 +14,68 @@ use crate::rows::manifest::ManifestId;
 use crate::rows::profile::ProfileId;
 use crate::rows::upload::UploadId;
 
-/// What clients compare: an MD5, or an MD5 of MD5s with the number of parts.
+/// An S3 ETag: an MD5, or for a multipart object the MD5 of the parts' MD5s with the part count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Etag {
-    /// The digest.
     #[cbor(n(0), with = "minicbor::bytes")]
     pub md5: [u8; 16],
-    /// How many parts, for a multipart upload.
     #[n(1)]
     pub parts: Option<u16>,
 }
 
 impl fmt::Display for Etag {
-    /// Without quotes.
+    /// Formats the ETag without quotes.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Listings show a thousand of them: formatting each byte by itself would take a tenth of a page's time.
+        // A listing formats 1,000 ETags. Formatting byte by byte would take a tenth of its time.
         let mut digits = [0; 32];
         for (pair, byte) in digits.chunks_exact_mut(2).zip(self.md5) {
             pair.copy_from_slice(&[byte >> 4, byte & 15].map(|digit| b"0123456789abcdef"[usize::from(digit)]));
         }
-        f.write_str(str::from_utf8(&digits).expect("hexadecimal digits are text"))?;
+        f.write_str(str::from_utf8(&digits).expect("hexadecimal digits are ASCII"))?;
         self.parts.map_or(Ok(()), |parts| write!(f, "-{parts}"))
     }
 }
 
-/// A range of an extent, as an object uses it.
+/// The part of an extent that an object references.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct ExtentRange {
-    /// Which extent.
     #[n(0)]
     pub extent: ExtentId,
-    /// Where in the extent the object's bytes begin.
+    /// The offset within the extent.
     #[n(1)]
     pub offset: u32,
-    /// How many bytes.
     #[n(2)]
     pub length: u32,
 }
 
-/// Where a version's bytes are.
+/// References to the data of a version or part.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Content {
-    /// Named here: none for an empty object, at most [`VERSION_RANGES_MAX`](cairn_core::units::VERSION_RANGES_MAX).
+    /// Empty for an empty object; at most [`VERSION_RANGES_MAX`](cairn_core::units::VERSION_RANGES_MAX) ranges.
     #[n(0)]
     Ranges(#[n(0)] Vec<ExtentRange>),
-    /// Named in a manifest, which counts this version as a reference.
+    /// Holds one reference to the manifest.
     #[n(1)]
     Manifest(#[n(0)] ManifestId),
 }
 
-/// The kinds of checksum that clients may ask to be kept.
+/// An S3 checksum algorithm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(index_only)]
 pub enum ChecksumKind {
-    /// CRC-32.
     #[n(0)]
     Crc32,
-    /// CRC-32C.
     #[n(1)]
     Crc32c,
     /// CRC-64/NVME.
     #[n(2)]
     Crc64Nvme,
-    /// SHA-1.
     #[n(3)]
     Sha1,
-    /// SHA-256.
     #[n(4)]
     Sha256,
-    /// MD5.
     #[n(5)]
     Md5,
-    /// SHA-512.
     #[n(6)]
     Sha512,
     /// XXH64.
@@ -100,46 +90,40 @@ pub enum ChecksumKind {
 }
 
 impl ChecksumKind {
-    /// Whether every cluster knows it; the others came with [`FUNCTION_OF_LIFECYCLES`](crate::batch::FUNCTION_OF_LIFECYCLES).
+    /// Whether the algorithm predates [`LIFECYCLE_VERSION`](crate::batch::LIFECYCLE_VERSION).
     pub(crate) fn was_always_known(self) -> bool {
         matches!(self, Self::Crc32 | Self::Crc32c | Self::Crc64Nvme | Self::Sha1 | Self::Sha256)
     }
 }
 
-/// The most bytes of a digest.
 pub const DIGEST_BYTES_MAX: usize = 64;
 
-/// A checksum that a client sent or asked for, verified when the object was written.
+/// An S3 checksum, verified or computed when the object was written.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Checksum {
-    /// Which algorithm.
     #[n(0)]
     pub kind: ChecksumKind,
-    /// The digest: 4 to 64 bytes.
+    /// 4 to 64 bytes.
     #[cbor(n(1), with = "minicbor::bytes")]
     pub digest: Vec<u8>,
-    /// How many parts it is made of, where it is a checksum of checksums; none for one over the whole object.
+    /// The part count of a composite checksum; `None` for a full-object checksum.
     #[n(2)]
     pub parts: Option<u16>,
 }
 
-/// The headers that S3 keeps with an object and gives back.
+/// The HTTP headers that are stored with an object and returned on reads.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct ContentHeaders {
-    /// `Content-Type`.
     #[n(0)]
     pub content_type: Option<String>,
     /// `Content-Encoding`, without `aws-chunked`.
     #[n(1)]
     pub content_encoding: Option<String>,
-    /// `Content-Disposition`.
     #[n(2)]
     pub content_disposition: Option<String>,
-    /// `Content-Language`.
     #[n(3)]
     pub content_language: Option<String>,
-    /// `Cache-Control`.
     #[n(4)]
     pub cache_control: Option<String>,
     /// `Expires`, as it was sent.
@@ -148,52 +132,47 @@ pub struct ContentHeaders {
     /// `x-amz-website-redirect-location`.
     #[n(6)]
     pub website_redirect: Option<String>,
-    /// `x-amz-storage-class`, where it is no profile's.
+    /// `x-amz-storage-class`, if that class has no profile.
     #[n(7)]
     pub class: Option<String>,
 }
 
-/// What an object is beside its key and version: what a client says when it puts it.
+/// The attributes of an object version.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct Attributes {
-    /// How many bytes.
     #[n(0)]
     pub size: u64,
-    /// What clients compare.
     #[n(1)]
     pub etag: Etag,
-    /// The profile that was asked for; the stripes say what it became.
+    /// The requested profile. The stripes record the actual geometry.
     #[n(2)]
     pub profile: ProfileId,
-    /// The headers that are given back.
     #[n(3)]
     pub headers: ContentHeaders,
     /// `x-amz-meta-*`, names in lower case, sorted; at most 2 KiB in all.
     #[n(4)]
     pub metadata: Vec<(String, String)>,
-    /// The checksum that is kept.
     #[n(5)]
     pub checksum: Option<Checksum>,
     /// Tags, sorted by name; at most 10.
     #[n(6)]
     pub tags: Option<Vec<(String, String)>>,
-    /// The upload that made it: what a client that completes an upload again, because it heard no answer, is told by.
+    /// The multipart upload that created it, used to recognize a retried CompleteMultipartUpload.
     #[n(7)]
     pub upload: Option<UploadId>,
-    /// What keeps it from going.
     #[n(8)]
     pub lock: Option<VersionLock>,
-    /// Who may do what with it, where that is not the owner of the bucket alone.
+    /// `None` grants access only to the bucket owner.
     #[n(9)]
     pub acl: Option<Acl>,
-    /// How its bytes are encrypted. None lies in plain.
+    /// `None` if the data is not encrypted.
     #[n(10)]
     pub encryption: Option<Encryption>,
 }
 
 impl ContentHeaders {
-    /// About how many bytes they have when encoded.
+    /// The estimated encoded size.
     pub fn weight(&self) -> usize {
         let Self {
             content_type,
@@ -222,7 +201,7 @@ impl ContentHeaders {
 }
 
 impl Attributes {
-    /// About how many bytes they have when encoded.
+    /// The estimated encoded size.
     pub fn weight(&self) -> usize {
         let pairs = |pairs: &[(String, String)]| -> usize {
             pairs.iter().map(|(name, value)| name.len() + value.len() + 7).sum()
@@ -238,7 +217,7 @@ impl Attributes {
 }
 
 impl Content {
-    /// About how many bytes it has when encoded.
+    /// The estimated encoded size.
     pub fn weight(&self) -> usize {
         match self {
             Self::Ranges(ranges) => 8 + 40 * ranges.len(),
@@ -247,21 +226,16 @@ impl Content {
     }
 }
 
-/// What a version is.
-#[expect(clippy::large_enum_variant, reason = "markers are few and live for a moment")]
+#[expect(clippy::large_enum_variant, reason = "delete markers are rare and these values are short-lived")]
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum VersionKind {
-    /// An object with bytes.
     #[n(0)]
     Object {
-        /// What it is.
         #[n(0)]
         attributes: Attributes,
-        /// Where its bytes are.
         #[n(1)]
         content: Content,
     },
-    /// The mark that a delete left in a bucket with versions.
     #[n(1)]
     DeleteMarker,
 }
@@ -269,26 +243,25 @@ pub enum VersionKind {
 /// One version of an object.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ObjectRow {
-    /// Which version: where in the log it was made.
+    /// The log position of the operation that created it.
     #[n(0)]
     pub version: VersionId,
-    /// Whether clients know it as `null`: made while versions were not kept.
+    /// Whether this is the S3 null version, written while versioning was not enabled.
     #[n(1)]
     pub null: bool,
-    /// `Last-Modified`: the leader's calendar when it was made.
+    /// `Last-Modified`, from the leader's wall clock.
     #[n(2)]
     pub modified: WallTime,
-    /// The object, or the mark that it was deleted.
     #[n(3)]
     pub kind: VersionKind,
-    /// Where this is the newest version: which of the older ones clients know as `null`, if one is. At most one version
-    /// of a key is, and it must be found without looking through all of them (invariant 13).
+    /// In the newest version only: which older version is the null version, if any. This avoids scanning all versions
+    /// for it (invariant 13).
     #[n(4)]
     pub older_null: Option<VersionId>,
 }
 
 impl ObjectRow {
-    /// The attributes and the place of its bytes; `None` for a delete marker.
+    /// The attributes and content, or `None` for a delete marker.
     pub fn object(&self) -> Option<(&Attributes, &Content)> {
         match &self.kind {
             VersionKind::Object { attributes, content } => Some((attributes, content)),
@@ -319,7 +292,7 @@ impl Row for ObjectRow {
     cbor_row!();
 }
 
-/// A version that a newer one has replaced: the same value in another table, newest first.
+/// A noncurrent version. The versions of a key sort newest first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OlderVersionRow(pub ObjectRow);
 

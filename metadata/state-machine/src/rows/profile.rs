@@ -1,28 +1,24 @@
-//! Profiles: geometries with a name, as clients ask for them by storage class.
+//! Profiles: named erasure-coding geometries, which clients select by storage class.
 
 use cairn_core::Geometry;
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
 
-/// The number of a profile. 0 is STANDARD.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct ProfileId(#[n(0)] pub u16);
 
 impl ProfileId {
-    /// What every object gets that asks for nothing else.
+    /// The default profile.
     pub const STANDARD: Self = Self(0);
 }
 
-/// A geometry that objects are written with.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct ProfileRow {
-    /// The storage class that clients name.
     #[n(0)]
     pub class: String,
-    /// How many chunks, how many of them spare.
     #[n(1)]
     pub geometry: Geometry,
 }

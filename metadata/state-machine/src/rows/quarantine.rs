@@ -48,7 +48,8 @@ pub struct EndedSessionRow {
     /// The index at which it was registered.
     #[n(0)]
     pub registered: LogIndex,
-    /// Unreferenced chunks below this counter are orphans in any case: the session said so, or an operator did.
+    /// Unreferenced chunks below this counter are always orphans, by the session's write watermark or by an operator's
+    /// purge.
     #[n(1)]
     pub settled_below: u64,
     /// It cannot have reached this counter without a renewal that the metadata does not have.
@@ -74,7 +75,6 @@ impl Row for EndedSessionRow {
 /// One of the [`ENDED_SESSIONS_MAX`] slots of a ring. A session is forgotten when its slot is used again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct EndedSessionSlotRow {
-    /// The session in this slot.
     #[n(0)]
     pub session: SessionId,
 }

@@ -1,27 +1,27 @@
-//! What an operator wishes of repair. One row, so that the wish outlives whoever repairs at the moment.
+//! The operator's repair settings. They are stored in a row so that they survive a change of the repair leader.
 
 use cairn_core::LogIndex;
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
 
-/// The wishes; no row means that nobody has any.
+/// An absent row means the defaults.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct RepairWishesRow {
-    /// Nothing is moved, whatever that costs in safety.
+    /// No data is moved, even if redundancy is reduced.
     #[n(0)]
     pub paused: bool,
-    /// The most bytes that are moved in a second; none for no such bound.
+    /// The rate limit; `None` means unlimited.
     #[n(1)]
     pub bytes_per_second: Option<u64>,
-    /// Moving does not give way to clients.
+    /// Disables the adaptive throttle that yields to client traffic.
     #[n(2)]
     pub regardless: bool,
-    /// Since when data is to be moved to where the ring would put it; none when it is not.
+    /// The log index at which the current rebalance was requested, if any.
     #[n(3)]
     pub rebalance: Option<LogIndex>,
-    /// When somebody last asked for a look at everything.
+    /// The log index at which a repair scan was last requested.
     #[n(4)]
     pub called: Option<LogIndex>,
 }

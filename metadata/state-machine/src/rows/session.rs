@@ -1,4 +1,4 @@
-//! Sessions: who may commit, what they have already been answered, and what only one of them may do.
+//! Sessions, their request deduplication slots, and leases.
 
 use cairn_core::{LogIndex, NodeId, SessionId};
 use minicbor::bytes::ByteVec;
@@ -6,44 +6,39 @@ use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
 
-/// How many outcomes of a session are kept: a request this much above the lowest unanswered one waits.
+/// The size of the deduplication window. A request this far above the lowest pending one must wait.
 pub const SESSION_SLOTS: u64 = 1024;
 
-/// What a session does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum SessionKind {
-    /// Serves S3.
     #[n(0)]
     Gateway,
-    /// Repairs, collects, retires.
+    /// Runs repair and garbage collection.
     #[n(1)]
     Repair,
 }
 
-/// One process start that may write.
+/// A live session: one client of the state machine during one run of its process.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct SessionRow {
-    /// What it does.
     #[n(0)]
     pub kind: SessionKind,
-    /// Where it runs.
     #[n(1)]
     pub node: NodeId,
-    /// Where in the log it began.
     #[n(2)]
     pub registered: LogIndex,
-    /// Where in the log it was last renewed. Whoever ends it from outside must name this.
+    /// The index of the latest renewal. Ending the session from outside must name it.
     #[n(3)]
     pub renewed: LogIndex,
-    /// Below this write counter it will commit nothing more.
+    /// The session will commit no write with a lower counter.
     #[n(4)]
     pub commits_from: u64,
-    /// Below this index it reads nothing more.
+    /// The session will read no view with a lower index.
     #[n(5)]
     pub reads_from: LogIndex,
-    /// Below this request number nothing is applied any more.
+    /// Requests with a lower number are no longer applied.
     #[n(6)]
     pub answered_below: u64,
 }
@@ -63,13 +58,13 @@ impl Row for SessionRow {
     cbor_row!();
 }
 
-/// The outcome of one request, kept so that a repeat after a lost reply has one effect.
+/// The stored outcomes of one request, returned if the request is retried.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct SlotRow {
-    /// The request's number; the slot's is this modulo [`SESSION_SLOTS`].
+    /// The request number. The slot number is this modulo [`SESSION_SLOTS`].
     #[n(0)]
     pub number: u64,
-    /// Its outcomes, encoded.
+    /// CBOR-encoded.
     #[n(1)]
     pub outcomes: ByteVec,
 }
@@ -95,23 +90,20 @@ impl Row for SlotRow {
     cbor_row!();
 }
 
-/// Something that one session at a time may do. It ends with the session that holds it, never by a time stamp.
+/// An exclusive role. It is released when its session ends, never by a timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct LeaseRow {
-    /// Who holds it.
     #[n(0)]
     pub holder: SessionId,
-    /// Since when.
     #[n(1)]
     pub since: LogIndex,
 }
 
-/// The leases there are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 #[repr(u8)]
 pub enum Lease {
-    /// Proposes drive states, plans repair, collects.
+    /// Held by the repair leader, which changes drive states, plans repair and collects garbage.
     #[n(0)]
     Repair = 0,
 }

@@ -1,17 +1,15 @@
-//! Spent writes: a chunk that became garbage must never be committed again, not even by the session that wrote it.
+//! Spent writes, which prevent a chunk that became garbage from being committed again.
 //!
-//! A stripe can die while its writer still holds the write that named it: its objects were deleted at once, or all of
-//! them were refused by their conditions. Were the same stripe proposed again, by a retry that believes its first attempt
-//! was lost, it would be made of chunks that garbage rows already name, and they would be deleted under it. So whatever
-//! becomes garbage while its session could still commit it leaves this row, until the session's mark has passed it: a
-//! row for each of the last seconds' dead stripes, and not for all there ever were.
+//! A stripe can be dropped while its session could still commit its write: its objects were deleted immediately, or all
+//! failed their preconditions. A retry of the same stripe would then reference chunks that garbage collection is about
+//! to delete. Such a write therefore gets a row here until the session's write watermark passes it, so the table covers
+//! only the last few seconds.
 
 use cairn_core::WriteId;
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
 
-/// The write is used up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct SpentWriteRow {}

@@ -1,5 +1,5 @@
-//! Stripes: their shape and the drives that hold their positions. How much of one lives is a row of its own, so that a
-//! stripe whose objects come and go can still be moved by compare-and-set.
+//! Stripes: their shape and the location of their chunks. The live-data counters are in a separate row, so that
+//! deleting objects does not conflict with a compare-and-set move of a chunk.
 
 use cairn_core::{ChunkName, DriveId, StripeId, StripeShape, WriteId};
 use minicbor::{Decode, Encode};
@@ -7,38 +7,33 @@ use minicbor::{Decode, Encode};
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::profile::ProfileId;
 
-/// Where one position of a stripe is.
+/// The location of the chunk at one stripe position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct PlacedChunk {
-    /// The drive that holds it.
     #[n(0)]
     pub drive: DriveId,
-    /// The attempt that put it there.
+    /// The write that stored this chunk.
     #[n(1)]
     pub write: WriteId,
 }
 
-/// A stripe.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct StripeRow {
-    /// Its geometry and lengths.
     #[n(0)]
     pub shape: StripeShape,
-    /// Each position's place, data first.
+    /// Data positions first, then parity.
     #[n(1)]
     pub positions: Vec<PlacedChunk>,
-    /// The profile that it was made for; none for STANDARD.
+    /// `None` means STANDARD.
     #[n(2)]
     pub profile: Option<ProfileId>,
 }
 
 impl StripeRow {
-    /// The profile that it was made for.
     pub fn profile(&self) -> ProfileId {
         self.profile.unwrap_or(ProfileId::STANDARD)
     }
 
-    /// The name of the chunk at a position.
     pub fn chunk(&self, stripe: StripeId, position: u8) -> Option<ChunkName> {
         let placed = self.positions.get(position as usize)?;
         Some(ChunkName { stripe, position, write: placed.write })
@@ -64,13 +59,11 @@ impl Row for StripeRow {
     cbor_row!();
 }
 
-/// How much of a stripe lives. When nothing does, the stripe goes and its chunks are garbage.
+/// The live extents of a stripe. When none is left, the stripe is dropped and its chunks become garbage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct StripeLiveRow {
-    /// Extents with references.
     #[n(0)]
     pub extents: u32,
-    /// Their bytes.
     #[n(1)]
     pub bytes: u64,
 }

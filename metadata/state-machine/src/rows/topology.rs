@@ -1,24 +1,22 @@
-//! Nodes and drives: what there is to place on, and what the log says of it.
+//! Nodes, drives and Raft members.
 
 use cairn_core::{DriveId, LogIndex, NodeId, WallTime};
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
 
-/// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct NodeRow {
-    /// What fails together above the node; empty where nobody said.
+    /// Its failure domain; empty if none is configured.
     #[n(0)]
     pub zone: String,
-    /// When it joined.
     #[n(1)]
     pub joined: WallTime,
-    /// The id under which it votes: the index at which it became a voter; none for a node that does not.
+    /// Its Raft member id, if it is a voter.
     #[n(2)]
     pub voter: Option<u64>,
-    /// Since which entry an operator keeps it from voting; none where it may.
+    /// The log index at which an operator excluded it from voting, if any.
     #[n(3)]
     pub no_vote_since: Option<LogIndex>,
     /// The address on which it listened for other nodes at its last start; none for a standalone server. Names the node in
@@ -46,42 +44,38 @@ impl Row for NodeRow {
     cbor_row!();
 }
 
-/// What the log says of a drive. Gossip may make a gateway avoid a drive; only this makes its data move.
+/// The committed state of a drive. Gossip can make a gateway avoid a drive, but only this state causes data to move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum DriveState {
-    /// Takes new data.
+    /// Accepts new chunks.
     #[n(0)]
     Active,
-    /// Takes none, and what it holds is moved away.
+    /// Accepts no new chunks, and its chunks are being moved away.
     #[n(1)]
     Draining,
-    /// Gone with what it held; its positions are rebuilt elsewhere. Should it turn out to be there after all, it may become
-    /// active again, with what is not rebuilt yet.
+    /// Its chunks are being rebuilt elsewhere. If the drive reappears, it can become active again with the chunks that
+    /// have not been rebuilt.
     #[n(2)]
     Lost,
-    /// Holds nothing any more and never comes back. Only the ledger's zero lets a drive get here (invariant 6).
+    /// Final. Requires that the drive's ledger counts no chunks (invariant 6).
     #[n(3)]
     Removed,
 }
 
-/// A drive.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct DriveRow {
-    /// Whose it is.
     #[n(0)]
     pub node: NodeId,
-    /// How much of the ring it gets; capacity in GiB, at least 1.
+    /// Its share of the placement ring: the capacity in GiB, at least 1.
     #[n(1)]
     pub weight: u32,
-    /// What may be done with it.
     #[n(2)]
     pub state: DriveState,
-    /// Where in the log the state was last changed.
+    /// The log index of the last state change.
     #[n(3)]
     pub since: LogIndex,
-    /// When that was.
     #[n(4)]
     pub changed: WallTime,
     /// The absolute path of its directory at the last start of its node. A name for operators, never used to open the drive.
@@ -138,19 +132,17 @@ impl Row for NodeDriveRow {
     cbor_row!();
 }
 
-/// What a drive holds, by the log's count. Kept by the same operations that change it (invariant 11).
+/// A drive's usage counters, updated atomically with the rows that they count (invariant 11).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct DriveLedgerRow {
-    /// Positions of stripes that name this drive.
+    /// Chunks that stripes reference.
     #[n(0)]
     pub chunks: u64,
-    /// The bytes of those chunks.
     #[n(1)]
     pub bytes: u64,
-    /// Garbage not yet collected here.
+    /// Chunks that await garbage collection.
     #[n(2)]
     pub garbage_chunks: u64,
-    /// The bytes of that garbage.
     #[n(3)]
     pub garbage_bytes: u64,
 }
@@ -170,14 +162,13 @@ impl Row for DriveLedgerRow {
     cbor_row!();
 }
 
-/// A member of the log, by its id: up to where its rows stand in runs that were read back on r drives. Whether it votes
-/// stands in the row of its node.
+/// A Raft member, keyed by member id. [`NodeRow::voter`] says whether it is a voter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct VoterRow {
-    /// Everything up to here is in runs, as it has reported while it voted.
+    /// The latest checkpoint that it reported as a voter.
     #[n(0)]
     pub run_index: LogIndex,
-    /// The node that was admitted under this id; none for the first voter, which was there before anybody was admitted.
+    /// `None` for the bootstrap voter, which was not added by `AddMember`.
     #[n(1)]
     pub node: Option<NodeId>,
 }

@@ -1,16 +1,16 @@
-//! Multipart uploads under way: what the object will be, its parts so far, and what they take.
+//! Multipart uploads in progress, their parts and their usage counters.
 //!
 //! ```text
-//! CreateUpload --> upload --PutPart--> parts (each replaces the one with its number)
+//! CreateUpload --> upload --PutPart--> parts (each replaces any part with its number)
 //!                    |
-//!                    | CompleteUpload: a version refers to a manifest of parts, each counted once more
+//!                    | CompleteUpload: a new version references a manifest of the parts
 //!                    | AbortUpload
 //!                    v
-//!                 retiring: the parts go in bounded steps; nobody finds the upload any more
+//!                 retiring: invisible to clients; the parts are released in bounded steps
 //! ```
 //!
-//! A part is content like a version's: named ranges, or a manifest of its own. Completing counts that content once more
-//! and moves nothing, so an upload stays as it is until the one operation that makes the version.
+//! A part has the same kind of content as a version: extent ranges or a manifest. Completion takes additional
+//! references and moves no data, so the upload is unchanged until the operation that creates the version.
 
 use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, WallTime};
 use minicbor::{Decode, Encode};
@@ -22,16 +22,15 @@ use crate::rows::lock::VersionLock;
 use crate::rows::object::{Checksum, ChecksumKind, Content, ContentHeaders};
 use crate::rows::profile::ProfileId;
 
-/// The name of an upload: where in the log it began. Clients see it as they see a version's.
+/// The log position of the operation that created the upload. It is formatted like a version id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct UploadId(#[n(0)] pub VersionId);
 
 impl UploadId {
-    /// The length of [`Self::to_bytes`].
     pub const BYTES: usize = 10;
 
-    /// In the order in which uploads began.
+    /// Byte order equals creation order.
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
         bytes[..8].copy_from_slice(&self.0.index.0.to_be_bytes());
@@ -39,7 +38,6 @@ impl UploadId {
         bytes
     }
 
-    /// The inverse of [`Self::to_bytes`].
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (index, ordinal) = bytes.split_at_checked(8)?;
         let index = LogIndex(u64::from_be_bytes(index.try_into().ok()?));
@@ -53,55 +51,47 @@ impl core::fmt::Display for UploadId {
     }
 }
 
-/// The checksum that a client wants kept with the object.
+/// The checksum requested for the completed object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct UploadChecksum {
-    /// Which algorithm.
     #[n(0)]
     pub kind: ChecksumKind,
-    /// Whether it is one over the whole object, and not one over the parts' checksums.
+    /// A full-object checksum, as opposed to a composite one.
     #[n(1)]
     pub full_object: bool,
 }
 
-/// An upload under way: what was said when it began.
+/// An upload in progress, with the attributes of the future object.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct UploadRow {
-    /// When it began.
     #[n(0)]
     pub initiated: WallTime,
-    /// Who began it: a user's id; before there were users, an access key.
+    /// The initiator's user id. In old rows, an access key.
     #[n(1)]
     pub initiator: String,
-    /// The profile that was asked for.
     #[n(2)]
     pub profile: ProfileId,
-    /// The headers that the object gives back.
     #[n(3)]
     pub headers: ContentHeaders,
     /// `x-amz-meta-*`, names in lower case, sorted.
     #[n(4)]
     pub metadata: Vec<(String, String)>,
-    /// Tags.
     #[n(5)]
     pub tags: Option<Vec<(String, String)>>,
-    /// The checksum that was asked for.
     #[n(6)]
     pub checksum: Option<UploadChecksum>,
-    /// What will keep the object from going.
     #[n(7)]
     pub lock: Option<VersionLock>,
-    /// Who will be allowed what with the object.
     #[n(8)]
     pub acl: Option<Acl>,
-    /// How the bytes of its parts are encrypted: all with one data key, which the object keeps.
+    /// All parts use one data key, which the completed object keeps.
     #[n(9)]
     pub encryption: Option<Encryption>,
 }
 
 impl UploadRow {
-    /// What the keys of all uploads of a bucket begin with.
+    /// The common key prefix of a bucket's uploads.
     pub fn bucket_prefix(bucket: BucketId) -> Vec<u8> {
         let mut prefix = vec![Table::Upload as u8];
         prefix.extend_from_slice(&bucket.to_bytes());
@@ -140,32 +130,27 @@ impl Row for UploadRow {
     cbor_row!();
 }
 
-/// A part, as it is at the moment.
+/// The current data of one part number.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct PartRow {
-    /// Where in the log it came: a part that is put again is another one, even with the same bytes.
+    /// The log position of its `PutPart`. Uploading the part again changes it, even if the data is identical.
     #[n(0)]
     pub version: VersionId,
-    /// When.
     #[n(1)]
     pub modified: WallTime,
-    /// How many bytes.
     #[n(2)]
     pub size: u64,
-    /// What clients compare.
     #[cbor(n(3), with = "minicbor::bytes")]
     pub md5: [u8; 16],
-    /// The checksum that was verified when it came.
     #[n(4)]
     pub checksum: Option<Checksum>,
-    /// Its bytes.
     #[n(5)]
     pub content: Content,
 }
 
 impl PartRow {
-    /// What the keys of all parts of an upload begin with.
+    /// The common key prefix of an upload's parts.
     pub fn upload_prefix(upload: UploadId) -> Vec<u8> {
         let mut prefix = vec![Table::Part as u8];
         prefix.extend_from_slice(&upload.to_bytes());
@@ -175,7 +160,7 @@ impl PartRow {
 
 impl Row for PartRow {
     const TABLE: Table = Table::Part;
-    /// The upload, and the part's number from 1.
+    /// The upload and the part number.
     type Key = (UploadId, u16);
 
     fn write_key((upload, number): &Self::Key, out: &mut Vec<u8>) {
@@ -195,28 +180,24 @@ impl Row for PartRow {
     cbor_row!();
 }
 
-/// What the parts of an upload take, counted; and the last one of them that replaced another.
+/// The usage counters of one upload.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct UploadLedgerRow {
-    /// How many parts.
     #[n(0)]
     pub parts: u16,
-    /// Their bytes.
     #[n(1)]
     pub bytes: u64,
-    /// The last part that was put in place of another. A completion that chose its parts before that looks again, so that
-    /// no part which was acknowledged before the completion is silently passed over.
+    /// The latest replacement of a part. A completion that selected its parts earlier must retry, so that it never
+    /// ignores an acknowledged part.
     #[n(2)]
     pub replaced: Option<ReplacingPart>,
 }
 
-/// A part that was put in place of another.
+/// A part that replaced an earlier part with the same number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct ReplacingPart {
-    /// Its number.
     #[n(0)]
     pub number: u16,
-    /// Where in the log it came.
     #[n(1)]
     pub version: VersionId,
 }
@@ -236,16 +217,13 @@ impl Row for UploadLedgerRow {
     cbor_row!();
 }
 
-/// What the unfinished uploads of a bucket take, counted. Only where there are some.
+/// The usage counters of a bucket's incomplete uploads. The row is absent if there are none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct BucketUploadsRow {
-    /// How many uploads.
     #[n(0)]
     pub uploads: u64,
-    /// The bytes of their parts.
     #[n(1)]
     pub bytes: u64,
-    /// How many parts they have.
     #[n(2)]
     pub parts: u64,
 }
@@ -277,12 +255,11 @@ impl Row for BucketUploadsRow {
     cbor_row!();
 }
 
-/// An upload that is completed or aborted and whose parts are being taken away in bounded steps.
+/// The progress of releasing the parts of a completed or aborted upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct UploadRetirementRow {
-    /// Parts below this number are gone already. To look for the first one that is left would be to walk over the
-    /// tombstones of all that went.
+    /// Lower parts have been released. Storing this avoids scanning over their tombstones.
     #[n(0)]
     pub next_part: u16,
 }

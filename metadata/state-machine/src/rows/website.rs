@@ -1,69 +1,62 @@
-//! What a bucket is as a website. What it means is decided by the gateway.
+//! The stored form of a bucket's website configuration. The gateway evaluates it.
 
 use minicbor::{Decode, Encode};
 
-/// The most routing rules of a website: what S3 allows.
+/// The S3 limit.
 pub const ROUTING_RULES_MAX: usize = 50;
 
-/// A website.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct Website {
-    /// What is shown of a folder: the last part of a key.
+    /// The suffix of index documents.
     #[n(0)]
     pub index: Option<String>,
-    /// What is shown where something went wrong: a key.
+    /// The key of the error document.
     #[n(1)]
     pub error: Option<String>,
-    /// Where every request is sent; then nothing else is said.
+    /// Redirects every request. Excludes all other settings.
     #[n(2)]
     pub all_to: Option<Elsewhere>,
-    /// Which requests are sent elsewhere; the first that fits counts.
+    /// The first matching rule applies.
     #[n(3)]
     pub rules: Vec<RoutingRule>,
 }
 
-/// Another place.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct Elsewhere {
-    /// Its host.
     #[n(0)]
     pub host: String,
-    /// `http` or `https`; none is that of the request.
+    /// `http` or `https`; `None` keeps the protocol of the request.
     #[n(1)]
     pub protocol: Option<String>,
 }
 
-/// When a request is sent elsewhere, and where.
+/// A conditional redirect.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct RoutingRule {
-    /// What the key must begin with.
+    /// Condition: the key starts with this prefix.
     #[n(0)]
     pub prefix: Option<String>,
-    /// With which status it must have failed; without one the rule is looked at first.
+    /// Condition: the request failed with this status. Without it, the rule is evaluated before the object is read.
     #[n(1)]
     pub failed: Option<u16>,
-    /// The other host.
     #[n(2)]
     pub host: Option<String>,
-    /// The other protocol.
     #[n(3)]
     pub protocol: Option<String>,
-    /// The status of the answer.
+    /// The status code of the redirect.
     #[n(4)]
     pub status: Option<u16>,
-    /// What takes the place of the prefix.
     #[n(5)]
     pub prefix_with: Option<String>,
-    /// What takes the place of the key.
     #[n(6)]
     pub key_with: Option<String>,
 }
 
 impl Website {
-    /// About how many bytes it has when encoded.
+    /// The estimated encoded size.
     pub fn weight(&self) -> usize {
         let text = |text: &Option<String>| text.as_ref().map_or(1, |text| text.len() + 4);
         let rule = |rule: &RoutingRule| {

@@ -1,4 +1,4 @@
-//! Examples of what is encrypted, and how.
+//! Examples and validation of encryption metadata.
 
 use cairn_core::BucketId;
 
@@ -69,14 +69,14 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
 }
 
 #[test]
-fn only_clusters_that_know_it_are_asked_to_encrypt() {
+fn encryption_requires_its_version() {
     for (name, operation) in operations() {
         assert_eq!(operation.since(), crate::batch::FUNCTION_OF_ENCRYPTION, "{name}");
     }
 }
 
 #[test]
-fn what_no_version_and_no_bucket_has_is_unsound() {
+fn invalid_encryption_metadata_is_detected() {
     for holder in [KeyHolder::Customer, KeyHolder::Server, KeyHolder::Named] {
         let sound = encryption(holder);
         assert!(sound.is_sound());

@@ -1,4 +1,4 @@
-//! Keys as bytes keep the order of their parts.
+//! The key encoding preserves order.
 
 use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId};
 use proptest::prelude::*;
@@ -8,7 +8,7 @@ use crate::rows::object::{ObjectRow, OlderVersionRow};
 
 proptest! {
     #[test]
-    fn terminated_text_keeps_its_order_and_comes_back(a: Vec<u8>, b: Vec<u8>, rest: Vec<u8>) {
+    fn terminated_text_preserves_order_and_round_trips(a: Vec<u8>, b: Vec<u8>, rest: Vec<u8>) {
         let terminated = |text: &[u8]| {
             let mut out = Vec::new();
             write_terminated(text, &mut out);
@@ -21,7 +21,7 @@ proptest! {
     }
 
     #[test]
-    fn the_end_of_a_prefix_is_behind_all_that_begins_with_it(prefix: Vec<u8>, more: Vec<u8>, other: Vec<u8>) {
+    fn prefix_end_bounds_exactly_the_prefixed_keys(prefix: Vec<u8>, more: Vec<u8>, other: Vec<u8>) {
         let whole = [prefix.clone(), more].concat();
         match prefix_end(&prefix) {
             Some(end) => {
@@ -33,7 +33,7 @@ proptest! {
     }
 
     #[test]
-    fn keys_of_objects_sort_as_their_parts(
+    fn object_keys_sort_by_their_components(
         a in "\\PC{1,8}", b in "\\PC{1,8}", first: (u64, u16), second: (u64, u16), bucket: (u8, u8),
     ) {
         let version = |(index, ordinal)| VersionId { index: LogIndex(index), ordinal };

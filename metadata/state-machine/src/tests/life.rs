@@ -1,4 +1,4 @@
-//! Examples of guards, of quotas, and of nodes that leave.
+//! Examples of guards, quotas and node administration.
 
 use cairn_core::{BucketId, DriveId, LogIndex, NodeId, ObjectKey};
 
@@ -22,7 +22,7 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         ("remove_node", Operation::RemoveNode(NodeId(11))),
         ("set_zone", Operation::SetZone(NodeId(11), "east".into())),
         ("report_full", Operation::ReportFull(NodeId(11), true)),
-        ("let_vote", Operation::LetVote(NodeId(11), false)),
+        ("set_voter_eligibility", Operation::LetVote(NodeId(11), false)),
         (
             "set_location",
             Operation::SetLocation(Location {

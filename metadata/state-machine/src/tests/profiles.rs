@@ -1,4 +1,4 @@
-//! What profiles and what has them look like as bytes.
+//! Examples of profile operations and rows.
 
 use cairn_core::{BucketId, ExtentId, StripeId};
 
@@ -18,7 +18,7 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         ("put_profile", put),
         ("profile_of_stripe", ProfileChange::OfStripe { stripe, profile: COLD }),
         ("profile_of_extent", ProfileChange::OfExtent { extent, stripe, profile: COLD }),
-        ("recoded", ProfileChange::Recoded { bucket: BucketId(9 << 16), profile: COLD }),
+        ("reencoded", ProfileChange::Recoded { bucket: BucketId(9 << 16), profile: COLD }),
     ];
     changes.map(|(name, change)| (name, Operation::Profile(change))).to_vec()
 }

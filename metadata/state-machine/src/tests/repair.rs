@@ -1,4 +1,4 @@
-//! Examples of what an operator wishes and orders of repair.
+//! Examples of repair commands, repair settings and the quarantine.
 
 use cairn_core::{LogIndex, SessionId};
 
@@ -15,8 +15,8 @@ pub(super) fn rows(on: &mut impl Examples) {
         rebalance: Some(LogIndex(70)),
         called: Some(LogIndex(71)),
     };
-    on.row("repair_wishes", &(), wishes);
-    on.row("repair_no_wishes", &(), RepairWishesRow::default());
+    on.row("repair_settings", &(), wishes);
+    on.row("repair_default_settings", &(), RepairWishesRow::default());
     let ended = EndedSessionRow { registered: LogIndex(4), settled_below: 12, unseen_from: 1 << 24 };
     on.row("ended_session", &SessionId(5), ended);
     on.row("ended_session_slot", &7, EndedSessionSlotRow { session: SessionId(5) });

@@ -1,4 +1,4 @@
-//! Which version of the function an operation needs.
+//! The minimum state machine version of operations.
 
 use cairn_core::BucketId;
 
@@ -9,7 +9,7 @@ use crate::rows::config::BucketConfig;
 use crate::rows::lifecycle::Expiration;
 
 #[test]
-fn a_class_that_is_no_profile_s_needs_members_who_keep_it() {
+fn storage_class_without_profile_requires_its_version() {
     let mut brought = 0;
     for (name, mut operation) in every_operation() {
         let before = operation.since();
@@ -19,7 +19,7 @@ fn a_class_that_is_no_profile_s_needs_members_who_keep_it() {
             _ => continue,
         };
         headers.class = Some("STANDARD_IA".into());
-        // What is encrypted needs as much without a class.
+        // Encrypted examples already require this version.
         brought += usize::from(before < FUNCTION_OF_CLASSES);
         assert_eq!(operation.since(), FUNCTION_OF_CLASSES, "{name}");
     }
@@ -27,7 +27,7 @@ fn a_class_that_is_no_profile_s_needs_members_who_keep_it() {
 }
 
 #[test]
-fn a_rule_by_which_nothing_goes_needs_members_who_know_it() {
+fn never_expire_rule_requires_its_version() {
     let mut rules = lifecycle();
     let put = |rules| Operation::PutBucketConfig { id: BucketId(1), config: BucketConfig::Lifecycle(rules) };
     assert_eq!(put(rules.clone()).since(), FUNCTION_OF_LIFECYCLES);

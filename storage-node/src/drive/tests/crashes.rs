@@ -1,4 +1,4 @@
-//! Power cuts at any point of any operation, against a model.
+//! Model-based tests with power failures at arbitrary points.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::*;
 use crate::conformance::{assert_holds, name, record};
 
-/// What is known of a chunk.
+/// What the model knows about a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
-    /// Acknowledged: it must be there, and whole.
+    /// The put was acknowledged, so the chunk must be intact.
     Stored,
-    /// Its delete was acknowledged: it is not there, but a power cut may bring it back, whole.
+    /// The delete was acknowledged. A power failure may bring the chunk back, intact.
     Deleted,
-    /// A put or delete failed or was cut off: it may be there, and then it is whole.
+    /// A put or delete failed or was interrupted. The chunk is either intact or absent.
     Unknown,
 }
 
@@ -42,7 +42,7 @@ impl World {
             self.chunks.insert(name, (length, Fate::Unknown));
             batch.push((name, length));
         }
-        // Now and then once more what is there or may be there: a retry.
+        // Occasionally retry an earlier put.
         for fate in [Fate::Stored, Fate::Unknown] {
             batch.extend(self.some_chunk(fate).filter(|_| self.random.random_bool(0.2)));
         }
@@ -77,14 +77,14 @@ impl World {
         }
     }
 
-    /// What a start finds: all that was acknowledged, nothing that never was, and every byte right.
+    /// Checks after recovery that all acknowledged chunks exist, that no unexpected ones do, and that all are intact.
     async fn check(&mut self, drive: &Drive, after_power_cut: bool) {
         assert_balanced(drive).await;
         let found: Vec<ChunkName> = listed(drive).await.into_iter().map(|stat| stat.name).collect();
         for name in &found {
-            let (length, fate) = self.chunks.get_mut(name).unwrap_or_else(|| panic!("{name} was given up long ago"));
+            let (length, fate) = self.chunks.get_mut(name).unwrap_or_else(|| panic!("{name} should not exist"));
             if *fate == Fate::Deleted {
-                assert!(after_power_cut, "{name} was deleted, and no power cut brings it back");
+                assert!(after_power_cut, "{name} was deleted but reappeared without a power failure");
             }
             *fate = Fate::Stored;
             assert_holds(drive, &record(*name, *length)).await;
@@ -92,7 +92,7 @@ impl World {
         for (name, (_, fate)) in &self.chunks {
             assert!(*fate != Fate::Stored || found.contains(name), "{name} was acknowledged and is lost");
         }
-        // Only a power cut settles what is pending: until then a deleted chunk may still come back.
+        // Until the next power failure, an unsynced delete may still be undone.
         self.chunks.retain(|name, (_, fate)| found.contains(name) || (!after_power_cut && *fate == Fate::Deleted));
     }
 }
@@ -104,7 +104,7 @@ fn run(seed: u64) -> Vec<(ChunkName, u64)> {
     let mut power_cut = false;
     for round in 0..8 {
         one_thread().block_on(async {
-            // The power may go while what it left behind last time is being settled.
+            // Power may also fail during recovery.
             let cut_again = world.random.random_bool(0.2);
             if cut_again {
                 disk.files.power_off_after(world.random.random_range(0..6));
@@ -112,7 +112,7 @@ fn run(seed: u64) -> Vec<(ChunkName, u64)> {
             let drive = match disk.try_open(seed * 100 + round) {
                 Ok(drive) if !cut_again => drive,
                 Ok(_) | Err(_) => {
-                    assert!(cut_again, "a start fails only for want of power");
+                    assert!(cut_again, "opening failed without a power failure");
                     disk.files.crash();
                     power_cut = true;
                     disk.try_open(seed * 100 + 50 + round).unwrap()
@@ -129,7 +129,7 @@ fn run(seed: u64) -> Vec<(ChunkName, u64)> {
                     0..5 => world.put_some(&drive).await,
                     5..8 => world.delete_one(&drive).await,
                     8 => world.read_one(&drive).await,
-                    // What it says does not matter: the power may have gone.
+                    // Ignore the result, since power may have failed.
                     _ => drop(drive.sync().await),
                 }
             }
@@ -145,7 +145,7 @@ fn run(seed: u64) -> Vec<(ChunkName, u64)> {
 }
 
 #[test]
-fn what_was_acknowledged_survives_any_power_cut() {
+fn acknowledged_puts_survive_power_failures() {
     for seed in 0..300 {
         let outcome = std::panic::catch_unwind(|| run(seed));
         assert!(outcome.is_ok(), "seed {seed} fails: run(seed) replays it");
@@ -153,6 +153,6 @@ fn what_was_acknowledged_survives_any_power_cut() {
 }
 
 #[test]
-fn a_seed_replays() {
+fn run_is_deterministic_for_seed() {
     assert_eq!(run(7), run(7));
 }

@@ -1,4 +1,4 @@
-//! Disks that fail: full, failing to sync, failing to read, rotting.
+//! Tests with full disks, failed syncs, failed reads and corruption.
 
 use cairn_core::chunk::CHUNK_HEAD_VERSION;
 use cairn_journal::files::faulty::Operation;
@@ -9,7 +9,7 @@ use crate::conformance::{assert_holds, name, record};
 use crate::verify::record_name;
 
 #[test]
-fn a_full_drive_says_so_and_takes_writes_again_once_there_is_room() {
+fn full_drive_accepts_writes_after_space_is_freed() {
     one_thread().block_on(async {
         let disk = Simulated::new(1, FaultPlan { capacity_bytes: 2 << 20, ..FaultPlan::default() });
         let drive = disk.open(1);
@@ -22,7 +22,7 @@ fn a_full_drive_says_so_and_takes_writes_again_once_there_is_room() {
             }
         }
         assert!(stored > 50, "two megabytes hold more than {stored} chunks");
-        assert_eq!(drive.health().writable, Ok(()), "full is no fault");
+        assert_eq!(drive.health().writable, Ok(()), "a full drive has not failed");
         assert_eq!(drive.health().errors, 0);
         assert!(matches!(drive.put(record(name(1000, 0), 20_000)).await, Err(ChunkError::Full(_))));
         assert_balanced(&drive).await;
@@ -40,12 +40,13 @@ fn a_full_drive_says_so_and_takes_writes_again_once_there_is_room() {
 }
 
 #[test]
-fn after_a_failed_sync_nothing_is_acknowledged_and_a_start_keeps_what_the_device_has() {
+fn failed_sync_makes_drive_read_only_until_recovery() {
     let arrived = (0..20).filter(|&seed| arrives_despite_a_failed_sync(seed)).count();
-    assert!((1..20).contains(&arrived), "some devices had it, some had not: {arrived}");
+    assert!((1..20).contains(&arrived), "expected both outcomes: {arrived} chunks reached the device");
 }
 
-/// Whether the device of this seed has the chunk whose sync failed; a start says so, whatever the kernel shows.
+/// Returns whether the chunk whose sync failed reached the device. Recovery must report this regardless of the page
+/// cache.
 fn arrives_despite_a_failed_sync(seed: u64) -> bool {
     let disk = Simulated::new(seed, FaultPlan::default());
     one_thread().block_on(async {
@@ -53,7 +54,7 @@ fn arrives_despite_a_failed_sync(seed: u64) -> bool {
         drive.put(record(name(1, 0), 5000)).await.unwrap();
         disk.files.fail_next(Operation::Sync, ".segment");
         let failed = drive.put(record(name(2, 0), 5000)).await;
-        assert!(matches!(failed, Err(ChunkError::Unavailable(..))), "maybe happened: {failed:?}");
+        assert!(matches!(failed, Err(ChunkError::Unavailable(..))), "the outcome is unknown: {failed:?}");
         for _ in 0..2 {
             let refused = drive.put(record(name(3, 0), 5000)).await;
             assert!(matches!(refused, Err(ChunkError::ReadOnly(..))), "{refused:?}");
@@ -80,7 +81,7 @@ fn arrives_despite_a_failed_sync(seed: u64) -> bool {
     };
     let arrived = held(&disk, 2);
     disk.files.crash();
-    assert_eq!(held(&disk, 3), arrived, "what was served once is there, what was not is not, seed {seed}");
+    assert_eq!(held(&disk, 3), arrived, "a crash does not change the recovered state, seed {seed}");
     one_thread().block_on(async {
         let drive = disk.open(4);
         drive.put(record(name(2, 0), 5000)).await.unwrap();
@@ -91,7 +92,7 @@ fn arrives_despite_a_failed_sync(seed: u64) -> bool {
 }
 
 #[test]
-fn failed_reads_are_counted_and_too_many_bad_places_make_the_drive_read_only() {
+fn read_errors_on_many_chunks_make_drive_read_only() {
     one_thread().block_on(async {
         let disk = Simulated::new(3, FaultPlan { cache_miss: 1.0, ..FaultPlan::default() });
         let drive = disk.open(1);
@@ -107,7 +108,7 @@ fn failed_reads_are_counted_and_too_many_bad_places_make_the_drive_read_only() {
         for failed in 1..=3 * faults_max {
             fails(0).await;
             let health = drive.health();
-            assert_eq!((health.writable, health.errors), (Ok(()), failed), "one bad place that many ask for");
+            assert_eq!((health.writable, health.errors), (Ok(()), failed), "repeated errors on one chunk count as one fault");
         }
         for counter in 1..faults_max {
             assert_eq!(drive.health().writable, Ok(()));
@@ -120,7 +121,7 @@ fn failed_reads_are_counted_and_too_many_bad_places_make_the_drive_read_only() {
 }
 
 #[test]
-fn rot_is_found_and_costs_no_neighbour() {
+fn corruption_is_detected_and_spares_adjacent_chunks() {
     let disk = Simulated::new(4, FaultPlan::default());
     let neighbours = [record(name(1, 0), 9000), record(name(3, 0), 9000)];
     let (body, head) = (record(name(2, 0), 9000), record(name(2, 1), 9000));
@@ -129,16 +130,16 @@ fn rot_is_found_and_costs_no_neighbour() {
         for record in [&neighbours[0], &body, &head, &neighbours[1]] {
             drive.put(record.clone()).await.unwrap();
         }
-        // In the second block of one chunk, and among the hashes of another.
+        // Corrupt the second block of one chunk and the hashes of another.
         let (path, at) = disk.find(&body.body.concat()[4096..4200]);
         disk.files.flip_bit(&path, at + 10, 3).unwrap();
         let (path, at) = disk.find(head.head.hashes());
         disk.files.flip_bit(&path, at, 0).unwrap();
 
         let slice = drive.get(name(2, 0), 0..4096).await.unwrap();
-        assert_eq!(slice.verified(&name(2, 0)).unwrap(), bytes_of(&name(2, 0), 4096), "other blocks are sound");
+        assert_eq!(slice.verified(&name(2, 0)).unwrap(), bytes_of(&name(2, 0), 4096), "other blocks are intact");
         let slice = drive.get(name(2, 0), 4096..4097).await.unwrap();
-        assert_eq!(slice.verified(&name(2, 0)).unwrap_err().block, 1, "the reader finds it");
+        assert_eq!(slice.verified(&name(2, 0)).unwrap_err().block, 1, "the reader detects the corruption");
         for (rotten, what) in [(name(2, 0), "block 1"), (name(2, 1), "head")] {
             match drive.read_back(rotten).await {
                 Err(ChunkError::Damaged { chunk, drive: DRIVE, what: found }) => {
@@ -155,15 +156,15 @@ fn rot_is_found_and_costs_no_neighbour() {
             assert_holds(&*drive, record).await;
         }
         assert!(matches!(drive.get(name(2, 1), 0..1).await, Err(ChunkError::NotFound(..))));
-        assert_eq!(drive.report().damaged, [name(2, 1)], "its name is known though its head is not");
-        // What is damaged can be deleted all the same, and so can what is not there.
+        assert_eq!(drive.report().damaged, [name(2, 1)], "the chunk is identified despite its corrupt head");
+        // Deleting a damaged or missing chunk succeeds.
         assert!(drive.delete(name(2, 0)).await.unwrap());
         assert!(!drive.delete(name(2, 1)).await.unwrap());
     });
 }
 
 #[test]
-fn a_place_that_the_device_cannot_read_is_damage_and_one_failed_read_is_not() {
+fn persistent_read_error_is_damage_but_transient_one_is_not() {
     let disk = Simulated::new(11, FaultPlan::default());
     one_thread().block_on(async {
         let drive = disk.open(1);
@@ -171,10 +172,10 @@ fn a_place_that_the_device_cannot_read_is_damage_and_one_failed_read_is_not() {
         drive.put(bad.clone()).await.unwrap();
         drive.put(neighbour.clone()).await.unwrap();
         disk.files.fail_next(Operation::Read, ".segment");
-        assert_eq!(drive.read_back(name(1, 0)).await.unwrap(), bad.head, "it was an accident");
+        assert_eq!(drive.read_back(name(1, 0)).await.unwrap(), bad.head, "a transient error is retried");
         let (path, at) = disk.find(&bad.body.concat()[4096..4200]);
         disk.files.set_unreadable(&path, at..at + 512).unwrap();
-        // Whoever reads turns to other drives; whoever judges says that this one has not got it any more.
+        // `get` reports the drive as unavailable, while `read_back` reports the chunk as damaged.
         assert!(matches!(drive.get(name(1, 0), 0..9000).await, Err(ChunkError::Unavailable(..))));
         let judged = drive.read_back(name(1, 0)).await;
         assert!(
@@ -187,7 +188,7 @@ fn a_place_that_the_device_cannot_read_is_damage_and_one_failed_read_is_not() {
 }
 
 #[test]
-fn a_chunk_whose_head_rotted_under_a_running_drive_can_be_deleted() {
+fn chunk_with_corrupt_head_can_be_deleted() {
     one_thread().block_on(async {
         let disk = Simulated::new(5, FaultPlan::default());
         let drive = disk.open(1);
@@ -203,7 +204,7 @@ fn a_chunk_whose_head_rotted_under_a_running_drive_can_be_deleted() {
 }
 
 #[test]
-fn a_punch_that_fails_leaves_the_chunk_where_it_was() {
+fn failed_punch_keeps_chunk() {
     one_thread().block_on(async {
         let disk = Simulated::new(6, FaultPlan::default());
         let drive = disk.open(1);
@@ -211,7 +212,7 @@ fn a_punch_that_fails_leaves_the_chunk_where_it_was() {
         disk.files.fail_next(Operation::Read, ".segment");
         let answer = drive.delete(name(1, 0)).await;
         assert!(matches!(answer, Err(ChunkError::Unavailable(..))), "{answer:?}");
-        assert_eq!(drive.health().writable, Ok(()), "one fault is no reason to refuse writes");
+        assert_eq!(drive.health().writable, Ok(()), "one fault does not make the drive read-only");
         assert_holds(&*drive, &record(name(1, 0), 9000)).await;
         assert!(drive.delete(name(1, 0)).await.unwrap());
         assert_balanced(&drive).await;
@@ -237,7 +238,7 @@ fn append_by_hand(disk: &Simulated, name: &ChunkName, head: Bytes, body: Bytes) 
 }
 
 #[test]
-fn twins_are_made_one_at_a_start() {
+fn duplicate_records_are_removed_on_open() {
     let disk = Simulated::new(7, FaultPlan::default());
     let chunk = record(name(1, 0), 9000);
     for _ in 0..3 {
@@ -254,12 +255,12 @@ fn twins_are_made_one_at_a_start() {
     one_thread().block_on(async {
         let drive = disk.open(2);
         assert_eq!(drive.report().twins, 0);
-        assert!(listed(&*drive).await.is_empty(), "no twin comes back");
+        assert!(listed(&*drive).await.is_empty(), "no duplicate reappears");
     });
 }
 
 #[test]
-fn another_chunk_under_a_name_that_is_taken_is_refused() {
+fn different_chunk_with_existing_name_is_rejected() {
     one_thread().block_on(async {
         let disk = Simulated::new(8, FaultPlan::default());
         let drive = disk.open(1);
@@ -271,7 +272,7 @@ fn another_chunk_under_a_name_that_is_taken_is_refused() {
 }
 
 #[test]
-fn chunks_of_a_later_release_are_neither_served_nor_cut() {
+fn chunks_of_newer_format_are_preserved_but_not_served() {
     let disk = Simulated::new(9, FaultPlan::default());
     let chunk = record(name(1, 0), 9000);
     let mut head = chunk.head.encode().to_vec();
@@ -282,7 +283,8 @@ fn chunks_of_a_later_release_are_neither_served_nor_cut() {
             match open(disk.dir(), &simulated(), seed) {
                 Err(OpenError::Newer { drive: DRIVE, found }) => assert_eq!(found, CHUNK_HEAD_VERSION + 1),
                 Ok(drive) => {
-                    // Sealed meanwhile: known by its name, and refused by whoever reads it.
+                    // The segment has been sealed, so the chunk is indexed from the footer and fails only when it is
+                    // read.
                     let answer = drive.get(name(1, 0), 0..1).await;
                     assert!(matches!(answer, Err(ChunkError::Unavailable(..))), "{answer:?}");
                 }
@@ -294,11 +296,10 @@ fn chunks_of_a_later_release_are_neither_served_nor_cut() {
 }
 
 #[test]
-fn records_that_are_no_chunks_are_left_alone() {
+fn record_with_mismatched_head_is_not_served() {
     let disk = Simulated::new(10, FaultPlan::default());
     let chunk = record(name(1, 0), 9000);
-    // A sound record whose head says another chunk's name than the journal does, and one whose block is wrong: what a
-    // lost power leaves behind the durable end looks like this.
+    // A record with a valid checksum, whose chunk head names a different chunk than the record does.
     append_by_hand(&disk, &name(2, 0), chunk.head.encode(), Bytes::from(chunk.body.concat()));
     one_thread().block_on(async {
         let drive = disk.open(1);

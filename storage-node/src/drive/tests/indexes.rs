@@ -1,4 +1,4 @@
-//! Whatever became of the index, a start makes it agree with the journal.
+//! Tests that opening a drive reconciles any damaged or stale index with the journal.
 
 use std::fs;
 
@@ -11,8 +11,7 @@ use crate::index::SledIndex;
 
 const SLED: IndexKind = IndexKind::Sled { cache_bytes: 1 << 20 };
 
-/// Puts some chunks, deletes some, and closes; then something befalls the index; then the drive is opened again and all
-/// is as it was.
+/// Writes and deletes chunks, closes the drive, applies `damage` to the index, and checks the reopened drive.
 fn survives(befalls: impl FnOnce(&Path)) -> OpenReport {
     let base = TempDir::new().unwrap();
     let path = base.path().join("drive");
@@ -38,7 +37,7 @@ fn survives(befalls: impl FnOnce(&Path)) -> OpenReport {
         drive.put(record(name(100, 0), 5000)).await.unwrap();
         drive.report().clone()
     });
-    // And what was made is what the next start believes.
+    // The repaired index is accepted at the next open.
     one_thread().block_on(async {
         let dir = Arc::new(DriveDir::open(RealFiles::shared(), &path).unwrap());
         let drive = open(dir, &options(Shell::Thread, SLED), 3).unwrap();
@@ -54,7 +53,7 @@ fn database(index: &Path) -> PathBuf {
 }
 
 fn with_database(index: &Path, change: impl FnOnce(&SledIndex)) {
-    // The drive's thread lets go of the database a moment after the drive is dropped.
+    // The drive's thread releases the database shortly after the drive is dropped.
     let began = std::time::Instant::now();
     let opened = loop {
         match SledIndex::open(&database(index), 1 << 20) {
@@ -72,17 +71,17 @@ fn chunk_place() -> Place {
 }
 
 #[test]
-fn an_index_that_agrees_is_kept() {
+fn consistent_index_is_kept() {
     assert_eq!(survives(|_| {}).index_rebuilt, None);
 }
 
 #[test]
-fn a_missing_index_is_built() {
+fn missing_index_is_rebuilt() {
     survives(|index| fs::remove_dir_all(index).unwrap());
 }
 
 #[test]
-fn an_index_that_lost_entries_gets_them_back() {
+fn missing_entries_are_restored() {
     let report = survives(|index| {
         with_database(index, |index| {
             for counter in 15..25 {
@@ -90,11 +89,11 @@ fn an_index_that_lost_entries_gets_them_back() {
             }
         });
     });
-    assert_eq!(report.index_rebuilt, None, "what is missing is entered");
+    assert_eq!(report.index_rebuilt, None, "missing entries do not require a rebuild");
 }
 
 #[test]
-fn an_index_that_kept_too_much_is_thrown_away() {
+fn index_with_extra_entries_is_rebuilt() {
     let report = survives(|index| {
         with_database(index, |index| assert_eq!(index.insert(&name(3, 0), chunk_place()).unwrap(), None));
     });
@@ -102,7 +101,7 @@ fn an_index_that_kept_too_much_is_thrown_away() {
 }
 
 #[test]
-fn an_index_that_names_other_places_is_thrown_away() {
+fn index_with_wrong_locations_is_rebuilt() {
     let report = survives(|index| {
         with_database(index, |index| assert!(index.insert(&name(20, 0), chunk_place()).unwrap().is_some()));
     });
@@ -110,7 +109,7 @@ fn an_index_that_names_other_places_is_thrown_away() {
 }
 
 #[test]
-fn an_index_with_foreign_keys_is_thrown_away() {
+fn index_with_invalid_keys_is_rebuilt() {
     let report = survives(|index| {
         let db = sled::Config::new().path(database(index)).open().unwrap();
         db.insert(b"not a chunk", b"not a place").unwrap();
@@ -118,9 +117,9 @@ fn an_index_with_foreign_keys_is_thrown_away() {
     assert!(report.index_rebuilt.is_some());
 }
 
-/// sled refuses, panics or passes over what it cannot read; all three come to the same.
+/// sled may fail, panic or skip unreadable data. All three cases must be handled.
 #[test]
-fn a_damaged_database_is_put_away_or_filled() {
+fn corrupt_database_is_quarantined_or_refilled() {
     survives(|index| fs::write(database(index).join("conf"), "rubbish").unwrap());
     survives(|index| fs::write(database(index).join("db"), vec![0xA5; 1 << 20]).unwrap());
     survives(|index| fs::write(database(index).join("db"), "").unwrap());
@@ -137,9 +136,9 @@ fn a_damaged_database_is_put_away_or_filled() {
     });
 }
 
-/// Every byte of a small database in turn would take long; a spread of them does not.
+/// Samples a few offsets, since testing every byte would be slow.
 #[test]
-fn flipped_bits_in_the_database_cost_nothing() {
+fn bit_flips_in_database_lose_no_chunks() {
     for part in 0..12 {
         survives(|index| {
             let db = database(index).join("db");
@@ -153,7 +152,7 @@ fn flipped_bits_in_the_database_cost_nothing() {
 }
 
 #[test]
-fn an_index_whose_directory_is_unusable_is_kept_in_memory() {
+fn unusable_index_directory_falls_back_to_memory() {
     let base = TempDir::new().unwrap();
     let path = base.path().join("drive");
     one_thread().block_on(async {

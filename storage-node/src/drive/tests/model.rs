@@ -1,15 +1,13 @@
-//! Arbitrary histories against a map: puts, deletes, restarts and power cuts over a disk that fails in every way that it
-//! knows, and that also lies.
+//! Property tests that compare a drive with a map over random puts, deletes, restarts and faults.
 //!
-//! Two things are held against the map. What honest hardware does to a drive costs nothing that was acknowledged: torn,
-//! lost and reordered writes, failed reads, writes and syncs, a full disk. What a lying device does (rot, writes that it
-//! lost or put elsewhere) may cost chunks, one for each flipped bit at most; but a read gives the right bytes or says that
-//! it cannot, whatever happened.
+//! Detectable faults must not lose an acknowledged chunk: torn, lost or reordered unsynced writes, I/O errors and a
+//! full disk. Silent faults (bit flips, and lost or misdirected writes) may lose chunks, at most one per bit flip. In
+//! all cases a read returns either the correct data or an error.
 //!
-//! A delete is not synced by itself, so a power cut may undo it (invariant 7 has it collected again): what is not there
-//! after one is settled, and may never come back. Not so once a bit has flipped. A record whose punch was lost, and that
-//! rotted, passes for damage at a start which cannot read the footer and so looks at the record; with the footer it is there.
-//! Every second disk may undo half of a delete: that chunk comes back damaged, says so, and can be deleted again.
+//! Deletes are not synced, so a power failure may undo one (invariant 7 covers collecting it again). A chunk that is
+//! absent after a power failure must never reappear, unless a bit has flipped: a corrupt record whose punch was lost
+//! looks damaged when recovery scans the segment, but present when recovery can read the footer. Half of the disks can
+//! also tear a hole punch. That chunk reappears, is reported as damaged and can be deleted again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,26 +20,26 @@ use crate::conformance::{name, record};
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// Chunks of these lengths, all at once.
+    /// Concurrently puts chunks of these lengths.
     Put(Vec<usize>),
-    /// Once more what is there: a retry.
+    /// Retries the put of a stored chunk.
     PutAgain(usize),
     Delete(usize),
-    /// One chunk, with an offer of all but every so manyth.
+    /// Deletes a chunk, offering its neighbors except every nth as candidates.
     DeleteAround(usize, u64),
     Get(usize),
     ReadBack(usize),
     Sync,
-    /// The drive is closed and opened again.
+    /// Closes and reopens the drive.
     Close,
-    /// The process ends without a word; the machine goes on.
+    /// Kills the process without a power failure.
     Kill,
-    /// The power goes in the midst of one of the next changes.
+    /// Cuts the power after this many file system operations.
     PowerOff(u64),
     Fail(Operation),
-    /// Somebody else takes all the room, or gives it back.
+    /// Fills the disk from outside, or frees it again.
     Full(bool),
-    /// A bit flips somewhere in what a segment holds.
+    /// Flips a bit in a segment.
     Flip(u64),
     Lie(Lie),
 }
@@ -77,19 +75,18 @@ fn step_of_a_rotting_disk() -> impl Strategy<Value = Step> {
     prop_oneof![8 => step(), 2 => any::<u64>().prop_map(Step::Flip)]
 }
 
-/// What is known of a chunk.
+/// What the model knows about a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
-    /// Acknowledged: it is there, and whole.
+    /// The put was acknowledged, so the chunk is intact.
     Stored,
-    /// Its delete was acknowledged; only a power cut may bring it back, whole.
+    /// The delete was acknowledged. Only a power failure may bring the chunk back.
     Deleted,
-    /// It may be there, and then it is whole.
+    /// The chunk is either intact or absent.
     Unknown,
-    /// It was not there after a power cut. Its name may come back where a device puts another write in its place, which is
-    /// seen only when it is read.
+    /// Absent after a power failure. A misdirected write may bring its name back, which only a read detects.
     Settled,
-    /// The device lost it. It may be there or not, whole or not; only wrong bytes it must not give.
+    /// Lost to a silent fault. It may be in any state, but must not return wrong data.
     Lost,
 }
 
@@ -97,19 +94,19 @@ struct World {
     disk: Simulated,
     plan: FaultPlan,
     chunks: BTreeMap<ChunkName, (usize, Fate)>,
-    /// Those that somebody has set about deleting since they were last seen whole.
+    /// Chunks for which a delete has started since they were last seen intact.
     doomed: BTreeSet<ChunkName>,
     next: u64,
     opened: u64,
-    /// Whether the power went since the last time everything was looked at.
+    /// Whether power has failed since the last check.
     power_cut: bool,
-    /// How many reads were made to fail.
+    /// The number of injected read errors.
     reads_failed: usize,
-    /// Chunks that flipped bits may still have cost.
+    /// The number of chunks that bit flips may still destroy.
     flips: usize,
-    /// Whether a bit ever flipped.
+    /// Whether any bit has flipped.
     rotten: bool,
-    /// Whether the device lost or misplaced a write: from then on it may have cost anything.
+    /// Whether a write was lost or misdirected, after which any chunk may be lost.
     lied: bool,
 }
 
@@ -145,7 +142,7 @@ impl World {
             Ok(others) => (others, Fate::Deleted),
             Err(_) => (doomed.clone(), Fate::Unknown),
         };
-        assert!(others.iter().all(|other| doomed.contains(other)), "{others:?} were not all offered");
+        assert!(others.iter().all(|other| doomed.contains(other)), "{others:?} were not all candidates");
         for gone in others.iter().chain([&name]) {
             self.chunks.get_mut(gone).unwrap().1 = fate;
             self.doomed.insert(*gone);
@@ -156,7 +153,7 @@ impl World {
         self.disk.files.list(Path::new("/")).is_err()
     }
 
-    /// Opens the drive, whatever it takes, and holds what is found against the map.
+    /// Retries until the drive opens, and checks it against the model.
     async fn open(&mut self) -> Arc<Drive> {
         for attempt in 0.. {
             assert!(attempt < 100, "the drive does not open any more");
@@ -166,7 +163,7 @@ impl World {
             }
             self.opened = self.opened.wrapping_add(1);
             let Ok(drive) = self.disk.try_open(self.opened) else { continue };
-            // A read that failed hides what it would have shown, until the next start.
+            // A read error during recovery hides records until the next open.
             if self.powerless() || drive.report().recovery.unreadable > 0 {
                 continue;
             }
@@ -178,7 +175,7 @@ impl World {
         unreachable!("the loop ends by returning or failing")
     }
 
-    /// Reads a chunk whole: its bytes as they were put, or an error that says why not. A failed read is asked again.
+    /// Reads and checks a whole chunk, retrying I/O errors.
     async fn read(&self, drive: &Drive, name: ChunkName, length: usize) -> Result<(), ChunkError> {
         let mut answer = self.read_once(drive, name, length).await;
         for _ in 0..3 {
@@ -192,7 +189,7 @@ impl World {
     async fn read_once(&self, drive: &Drive, name: ChunkName, length: usize) -> Result<(), ChunkError> {
         let slice = drive.get(name, 0..length as u32).await?;
         let bytes = slice.verified(&name).map_err(|bad| ChunkError::damaged(DRIVE, bad))?;
-        assert_eq!(bytes, bytes_of(&name, length), "{name}: wrong bytes passed for right ones");
+        assert_eq!(bytes, bytes_of(&name, length), "{name}: wrong data passed verification");
         Ok(())
     }
 
@@ -201,14 +198,14 @@ impl World {
         let found: Vec<ChunkName> = listed(drive).await.into_iter().map(|stat| stat.name).collect();
         for name in &found {
             let (length, fate) = *self.chunks.get(name).unwrap_or_else(|| panic!("{name} was never put"));
-            assert!(fate != Fate::Settled || self.lied, "{name} was gone for good");
+            assert!(fate != Fate::Settled || self.lied, "{name} reappeared after a durable delete");
             if fate == Fate::Deleted {
-                assert!(self.power_cut || self.flips > 0 || self.lied, "{name} was deleted, and no power cut undid it");
+                assert!(self.power_cut || self.flips > 0 || self.lied, "{name} was deleted but reappeared without a power failure");
             }
             match self.read(drive, name.to_owned(), length).await {
                 Err(_) if self.powerless() => return,
                 _ if fate == Fate::Lost => {}
-                Ok(()) if fate == Fate::Settled => panic!("{name} was gone for good, and is there whole"),
+                Ok(()) if fate == Fate::Settled => panic!("{name} reappeared intact after a durable delete"),
                 Ok(()) => {
                     self.chunks.insert(*name, (length, Fate::Stored));
                     self.doomed.remove(name);
@@ -224,7 +221,8 @@ impl World {
         for (name, (length, fate)) in missing {
             match fate {
                 Fate::Stored => self.lost(name, length, fate, "not found"),
-                // Only a power cut settles what is pending; a lie comes out later still, and rot may hide it.
+                // Only a power failure decides pending operations. A silent fault may surface later, and corruption may
+                // hide a record.
                 Fate::Deleted | Fate::Unknown
                     if self.power_cut && (self.rotten || self.may_hide_half_deleted(&name)) =>
                 {
@@ -239,18 +237,18 @@ impl World {
         self.power_cut = false;
     }
 
-    /// Half a hole is like rot, to a start that could not read the footer.
+    /// A torn hole punch looks like corruption when recovery cannot read the footer.
     fn may_hide_half_deleted(&self, name: &ChunkName) -> bool {
         self.plan.tears_holes && self.reads_failed > 0 && self.doomed.contains(name)
     }
 
-    /// A chunk is not as it was put. Only a device that lies has that excuse.
+    /// Records a lost chunk, which is allowed only after a silent fault.
     fn lost(&mut self, name: ChunkName, length: usize, fate: Fate, why: &str) {
         if fate == Fate::Stored {
             assert!(self.lied || self.flips > 0, "{name} was acknowledged, and is lost: {why}");
             self.flips = self.flips.saturating_sub(1);
         } else {
-            assert!(self.lied || self.flips > 0, "{name} was perhaps put, is there, and is not whole: {why}");
+            assert!(self.lied || self.flips > 0, "{name} exists but is not intact: {why}");
         }
         self.chunks.insert(name, (length, Fate::Lost));
     }
@@ -267,7 +265,7 @@ impl World {
         }
     }
 
-    /// Does one step; `false` when the drive is to be opened again.
+    /// Executes one step. Returns `false` if the drive must be reopened.
     async fn take(&mut self, drive: &Drive, step: &Step) -> bool {
         match *step {
             Step::Put(ref lengths) => {
@@ -277,7 +275,7 @@ impl World {
                 self.put(drive, chunks.collect()).await;
             }
             Step::PutAgain(index) => {
-                // With what a flipped bit may have cost, a retry that finds it there would be believed.
+                // A retry may find the chunk damaged only after a silent fault.
                 if let Some(chunk) = self.nth(Fate::Stored, index) {
                     let answer = drive.put(record(chunk.0, chunk.1)).await;
                     let excuse = self.lied || self.flips > 0;
@@ -310,12 +308,12 @@ impl World {
                 if let Some((name, _)) = self.nth(Fate::Stored, index)
                     && let Err(ChunkError::Damaged { what, .. }) = drive.read_back(name).await
                 {
-                    // The device may have failed both times that it was asked. It serves the chunk afterwards all the same.
+                    // Both read attempts may have hit injected errors, although the chunk is intact.
                     let failed = self.reads_failed >= 2 && what.starts_with("it cannot be read");
                     assert!(self.lied || self.flips > 0 || failed, "{name} is damaged on the device: {what}");
                 }
             }
-            // What it says does not matter: the power may have gone.
+            // Ignore the result, since power may have failed.
             Step::Sync => drop(drive.sync().await),
             Step::Close => {
                 drop(drive.close().await);
@@ -340,7 +338,7 @@ impl World {
         drive.health().writable.is_ok() && !self.powerless()
     }
 
-    /// Rot befalls what is stored, so a hole is not hit.
+    /// Flips a bit in allocated data, avoiding holes.
     fn flip(&mut self, salt: u64) {
         let Ok(entries) = self.disk.files.list(&self.disk.path.join("chunks")) else { return };
         let Some(entry) = entries.get(salt as usize % entries.len().max(1)) else { return };
@@ -369,7 +367,7 @@ fn run(seed: u64, steps: &[Step]) -> Vec<(ChunkName, u64)> {
             }
         });
     }
-    // After the faults stop it heals: what is there is right, writes are taken, and everything can be deleted.
+    // Once faults stop, the remaining chunks are intact, writes succeed and everything can be deleted.
     world.disk.files.stop_faults();
     world.disk.files.set_plan(FaultPlan { cache_miss: 0.0, ..world.plan.clone() });
     world.disk.files.crash();
@@ -384,7 +382,7 @@ fn run(seed: u64, steps: &[Step]) -> Vec<(ChunkName, u64)> {
             assert!(drive.delete(stat.name).await.unwrap());
         }
         if !world.lied {
-            // Of a record that a footer lists and the device never got, the journal's figures know at the next start.
+            // After a lost write, the journal's totals include the missing record until the next open.
             assert_balanced(&drive).await;
         }
         assert_eq!((drive.health().chunks, drive.health().live_bytes), (0, 0));
@@ -397,33 +395,33 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, max_shrink_iters: 5_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn honest_faults_cost_nothing_that_was_acknowledged(
+    fn detectable_faults_lose_no_acknowledged_chunk(
         seed: u64, steps in proptest::collection::vec(step(), 1..60),
     ) {
         run(seed, &steps);
     }
 
     #[test]
-    fn a_flipped_bit_costs_one_chunk_at_most(
+    fn bit_flip_loses_at_most_one_chunk(
         seed: u64, steps in proptest::collection::vec(step_of_a_rotting_disk(), 1..40),
     ) {
         run(seed, &steps);
     }
 
     #[test]
-    fn whatever_a_device_lies_no_wrong_byte_is_served(
+    fn silent_faults_never_yield_wrong_data(
         seed: u64, steps in proptest::collection::vec(step_of_a_liar(), 1..40),
     ) {
         run(seed, &steps);
     }
 }
 
-/// Found by chance, once in tens of thousands of histories, and kept.
+/// Rare failing cases that the property tests found.
 #[test]
-fn histories_that_once_failed() {
+fn regression_histories() {
     use Step::{Close, Delete, Fail, Flip, Get, PowerOff, Put, PutAgain};
     let read = || Fail(Operation::Read);
-    // A deleted chunk whose punch was lost, rotten, seen once without the footer and once with it.
+    // A corrupt, deleted chunk whose punch was lost, recovered once without the footer and once with it.
     let hidden_by_rot = [
         Fail(Operation::Write),
         Put(vec![0]),
@@ -444,9 +442,9 @@ fn histories_that_once_failed() {
         Put(vec![0]),
     ];
     run(0, &hidden_by_rot);
-    // A segment whose header could not be read, and whose only group was torn, passed for one that holds nothing.
+    // A segment with an unreadable header and a single torn group was treated as empty.
     run(2_998_844_814_601_719_330, &[read(), PowerOff(6), read(), Put(vec![0, 0]), Put(vec![0])]);
-    // A footer survived a power cut, and a punch of which it spoke did not.
+    // A footer survived a power failure, but a punch that it recorded did not.
     let footer_before_punch = [
         Put(vec![3904, 3904, 3904, 4096]),
         Put(vec![4096, 48_784]),
@@ -464,21 +462,21 @@ fn histories_that_once_failed() {
         Put(vec![0]),
     ];
     run(11_155_883_217_266_810_346, &footer_before_punch);
-    // A failed sync left a punch in the kernel's memory alone: the start listed a chunk that no reader found.
+    // After a failed sync, a punch existed only in the page cache, so recovery listed an unreadable chunk.
     let unsynced_punch = [
         vec![Put(vec![0, 1856, 0, 0, 0, 0, 0]), PutAgain(0), Fail(Operation::Sync), Delete(613_519_812_894_603_050)],
         vec![Put(vec![0]); 22],
         vec![read(), Fail(Operation::Write), Put(vec![0]), Put(vec![0])],
     ];
     run(1_879_848_637_668_601_791, &unsynced_punch.concat());
-    // The same, and later a footer that could not be read for once: the deleted chunk came, and went again.
+    // The same, followed by a transient footer read error: the deleted chunk reappeared and vanished again.
     let came_and_went = [
         vec![Put(vec![0; 6]), Fail(Operation::Sync), Delete(0), Fail(Operation::Sync), Put(vec![0])],
         vec![Put(vec![3904, 0, 1856, 3904, 0]), PowerOff(0), Fail(Operation::Read)],
         vec![Put(vec![0]); 3],
     ];
     run(2_977_472_065_146_606_635, &came_and_went.concat());
-    // A misdirected write filled the hole that a chunk had left, and brought back its name.
+    // A misdirected write filled a deleted chunk's hole and brought its name back.
     let filled_hole = [
         Put(vec![7984, 3904, 44_704]),
         Get(0),
@@ -504,7 +502,7 @@ fn histories_that_once_failed() {
 }
 
 #[test]
-fn a_history_replays() {
+fn history_is_deterministic() {
     let steps: Vec<Step> = (0..40)
         .map(|n| match n % 8 {
             0 => Step::PowerOff(n % 7),

@@ -1,4 +1,4 @@
-//! Readers beside deletes, on real threads: whoever reads gets the right bytes or is told that the chunk is gone.
+//! Tests of reads that race with deletes on real threads. A read must return correct data or `NotFound`.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -12,17 +12,17 @@ use super::*;
 use crate::conformance::{name, record};
 
 #[test]
-fn a_reader_never_takes_a_deleted_chunk_for_a_damaged_one() {
+fn concurrent_delete_is_not_reported_as_damage() {
     const WRITERS: u64 = 4;
     const CHUNKS: u64 = 6;
     let base = TempDir::new().unwrap();
-    // Heads that hardly stay, so that readers read and remember them all the time.
+    // A tiny head cache makes readers load and insert heads constantly.
     let options = DriveOptions { head_cache_bytes: 40_000, ..options(Shell::Thread, IndexKind::Memory) };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).build().unwrap();
     runtime.block_on(async {
         let drive = open(format(RealFiles::shared(), &base.path().join("drive")), &options, 1).unwrap();
         let writing = Arc::new(AtomicU64::new(WRITERS));
-        // Each has some chunks of its own there, and deletes the oldest before it puts it again.
+        // Each writer cycles through its own chunks, deleting the oldest and putting it again.
         let writers = (0..WRITERS).map(|writer| {
             let (drive, writing) = (drive.clone(), writing.clone());
             tokio::spawn(async move {
@@ -69,20 +69,20 @@ fn a_reader_never_takes_a_deleted_chunk_for_a_damaged_one() {
             let (found, gone) = reader.await.unwrap();
             seen = (seen.0 + found, seen.1 + gone);
         }
-        assert!(seen.0 > 0 && seen.1 > 0, "the readers met both: {seen:?}");
+        assert!(seen.0 > 0 && seen.1 > 0, "expected both found and deleted chunks: {seen:?}");
         assert_eq!(listed(&*drive).await.len() as u64, WRITERS * CHUNKS);
         assert_balanced(&drive).await;
     });
 }
 
-/// When a read stands still.
+/// The point at which a read is paused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Moment {
     BeforeReading,
     AfterReading,
 }
 
-/// Stops the next read that goes to the device until it is told to go on.
+/// Pauses the next device read until it is released.
 #[derive(Debug)]
 struct Stop {
     moment: Moment,
@@ -90,7 +90,7 @@ struct Stop {
     go_on: mpsc::Receiver<()>,
 }
 
-/// A filesystem that remembers nothing, and one read of which can be held up.
+/// A file system without a page cache that can pause one read.
 #[derive(Debug, Clone)]
 struct Gated {
     files: FaultyFiles,
@@ -200,9 +200,9 @@ enum Call {
     ReadBack,
 }
 
-/// A read stands still at the device while the chunk is deleted, with the head remembered or not.
+/// Deletes the chunk while a read is paused, with and without a cached head.
 #[test]
-fn a_delete_in_the_midst_of_a_read_is_no_damage() {
+fn delete_during_read_returns_not_found() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
     for moment in [Moment::BeforeReading, Moment::AfterReading] {
         for (call, head_cache_bytes) in [(Call::Get, 64 << 10), (Call::Get, 0), (Call::Head, 0), (Call::ReadBack, 0)] {
@@ -228,20 +228,19 @@ fn a_delete_in_the_midst_of_a_read_is_no_damage() {
                 release.send(()).unwrap();
                 match read.await.unwrap() {
                     Err(ChunkError::NotFound(..)) => {}
-                    // The whole record was read before it went: that is as if the read had come first.
+                    // The whole record was read before the delete, so success is also correct.
                     Ok(()) if matches!((call, moment), (Call::ReadBack, Moment::AfterReading)) => {}
                     other => panic!("{call:?} stopped {moment:?} with a cache of {head_cache_bytes}: {other:?}"),
                 }
-                assert!(drive.core.heads.get(&chunk).is_none(), "the head of a deleted chunk is not remembered");
+                assert!(drive.core.heads.get(&chunk).is_none(), "the head of a deleted chunk is not cached");
                 assert!(matches!(drive.get(chunk, 0..1).await, Err(ChunkError::NotFound(..))));
             });
         }
     }
 }
 
-/// A head that is read while its chunk goes must not stay in the memory of heads.
 #[test]
-fn a_head_read_before_a_delete_is_not_remembered_after_it() {
+fn head_read_during_delete_is_not_cached() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
     let files = Gated { files: FaultyFiles::new(1, FaultPlan::default()), stop: Arc::default() };
     let chunk = name(1, 0);

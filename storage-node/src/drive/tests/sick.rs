@@ -1,4 +1,4 @@
-//! A drive that hangs: it holds up whoever asked it, up to a bound, and nobody else.
+//! Tests of slow, hung and full drives, and of their statistics.
 
 use std::sync::Condvar;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use futures::future::join_all;
 use super::*;
 use crate::conformance::{assert_holds, name, record};
 
-/// A disk on which nothing goes on until it is let go.
+/// Blocks all disk operations while it is set.
 #[derive(Debug, Default)]
 struct Hold {
     held: Mutex<bool>,
@@ -27,7 +27,7 @@ impl Hold {
     }
 }
 
-/// A drive on a disk of its own that remembers nothing, and the hold on that disk.
+/// Opens a drive on its own uncached disk, and returns the handle that blocks that disk.
 fn drive_on_hold(options: &DriveOptions) -> (Arc<Drive>, Arc<Hold>) {
     let files = FaultyFiles::new(1, FaultPlan { cache_miss: 1.0, ..FaultPlan::default() });
     let drive = open(format(files.shared(), Path::new("/drive")), options, 1).unwrap();
@@ -43,7 +43,7 @@ fn waiting(drive: &Drive) -> usize {
 }
 
 #[test]
-fn a_hanging_drive_holds_up_nobody_but_its_own_callers_and_only_so_many() {
+fn hung_drive_queues_are_bounded_and_other_drives_are_unaffected() {
     const WAITING_MAX: usize = 40;
     let options = DriveOptions {
         reads_max: 4,
@@ -73,7 +73,7 @@ fn a_hanging_drive_holds_up_nobody_but_its_own_callers_and_only_so_many() {
                 })
             })
             .collect();
-        // The other drive does all its work while this one stands still.
+        // The healthy drive completes its work while the other is hung.
         let work = async {
             for counter in 0..200 {
                 well.put(record(name(1000 + counter, 0), 9000)).await.unwrap();
@@ -81,16 +81,16 @@ fn a_hanging_drive_holds_up_nobody_but_its_own_callers_and_only_so_many() {
             }
             join_all((0..20).map(|counter| well.delete(name(counter, 0)))).await
         };
-        let deleted = tokio::time::timeout(Duration::from_secs(60), work).await.expect("nobody is held up");
+        let deleted = tokio::time::timeout(Duration::from_secs(60), work).await.expect("the healthy drive is not blocked");
         assert!(deleted.into_iter().all(|answer| answer.unwrap()));
 
-        // A hundred asked for either, none was answered, and both lines are full: the rest were sent away.
+        // Of 100 puts and 100 reads, none has completed. Both queues fill and the rest are rejected.
         let full = async {
             while waiting(&sick) < 2 * WAITING_MAX {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(60), full).await.expect("everyone arrives");
+        tokio::time::timeout(Duration::from_secs(60), full).await.expect("both queues fill");
         let load = sick.stats().load;
         assert!(load.puts_waiting <= WAITING_MAX && load.reads_waiting <= WAITING_MAX, "{load:?}");
         assert!(load.queued_bytes <= 64 * 1024 && load.reads_under_way <= 4, "{load:?}");
@@ -104,33 +104,33 @@ fn a_hanging_drive_holds_up_nobody_but_its_own_callers_and_only_so_many() {
                 Err(other) => panic!("{other}"),
             }
         }
-        assert!(served >= WAITING_MAX && busy > 0, "{served} were served late, {busy} were sent away");
+        assert!(served >= WAITING_MAX && busy > 0, "{served} were served, {busy} were rejected");
         let load = sick.stats().load;
-        assert_eq!(load, crate::Load::default(), "nothing is left behind");
+        assert_eq!(load, crate::Load::default(), "the queues are empty");
         assert_balanced(&sick).await;
-        assert_eq!(sick.health().errors, 0, "slow is no fault");
+        assert_eq!(sick.health().errors, 0, "a slow drive has no errors");
     });
 }
 
-/// Nobody would notice else: the process goes on, and the journal looks like one that was closed.
+/// Otherwise the failure would go unnoticed, because the process continues and the journal appears closed.
 #[test]
-fn a_drive_whose_writer_failed_an_assertion_is_read_only() {
+fn writer_panic_makes_drive_read_only() {
     one_thread().block_on(async {
         let disk = Simulated::new(1, FaultPlan::default());
         let drive = disk.open(1);
         drive.put(record(name(1, 0), 5000)).await.unwrap();
-        disk.files.before_each(|operation, _| assert_ne!(operation, Operation::Sync, "as a broken invariant does"));
+        disk.files.before_each(|operation, _| assert_ne!(operation, Operation::Sync, "injected panic"));
         assert!(drive.put(record(name(2, 0), 5000)).await.is_err());
         disk.files.stop_faults();
-        assert!(!drive.look_after().await, "there is nothing left to look after");
-        assert!(drive.health().writable.unwrap_err().contains("assertion"));
+        assert!(!drive.look_after().await, "no further checks are needed");
+        assert!(drive.health().writable.unwrap_err().contains("panicked"));
         assert!(matches!(drive.put(record(name(3, 0), 5000)).await, Err(ChunkError::ReadOnly(..))));
         assert_holds(&*drive, &record(name(1, 0), 5000)).await;
     });
 }
 
 #[test]
-fn how_slow_a_drive_is_shows_by_operation() {
+fn latencies_are_recorded_per_operation() {
     let clock = ManualClock::at(WallTime(5));
     let files = FaultyFiles::new(1, FaultPlan { cache_miss: 1.0, ..FaultPlan::default() });
     one_thread().block_on(async {
@@ -149,7 +149,7 @@ fn how_slow_a_drive_is_shows_by_operation() {
         }
         assert!(drive.get(name(99, 0), 0..1).await.is_err());
         let found = drive.latencies();
-        assert_eq!((found.put.count, found.get.count, found.delete.count), (50, 50, 0), "what failed does not count");
+        assert_eq!((found.put.count, found.get.count, found.delete.count), (50, 50, 0), "failed operations are not recorded");
         assert!(found.put.p50 >= Duration::from_millis(10) && found.put.p50 < Duration::from_millis(12), "{found:?}");
         assert!(found.get.p99 >= Duration::from_millis(2) && found.get.p99 < Duration::from_millis(3), "{found:?}");
         assert_eq!(found, drive.stats().latencies);
@@ -157,7 +157,7 @@ fn how_slow_a_drive_is_shows_by_operation() {
 }
 
 #[test]
-fn every_byte_is_in_one_account() {
+fn space_accounting_matches_file_system() {
     one_thread().block_on(async {
         let disk = Simulated::new(1, FaultPlan::default());
         let drive = disk.open(1);
@@ -181,9 +181,9 @@ fn every_byte_is_in_one_account() {
     });
 }
 
-/// Full by somebody else's hand, through a restart, and then not any more.
+/// The disk is filled from outside, stays full across a restart, and is then freed.
 #[test]
-fn writes_come_back_to_a_full_drive_that_was_cleared() {
+fn writes_resume_after_full_disk_is_freed() {
     let disk = Simulated::new(1, FaultPlan::default());
     let fill = |full: bool| {
         let capacity_bytes = if full { 0 } else { FaultPlan::default().capacity_bytes };
@@ -198,14 +198,14 @@ fn writes_come_back_to_a_full_drive_that_was_cleared() {
             let mut counter = seed * 1000 + 1;
             while drive.put(record(name(counter, 0), 5000)).await.is_ok() {
                 counter += 1;
-                assert!(counter < seed * 1000 + 100, "a segment is full some day");
+                assert!(counter < seed * 1000 + 100, "the segment eventually fills");
             }
             assert!(matches!(drive.put(record(name(counter, 0), 5000)).await, Err(ChunkError::Full(DRIVE))));
         });
         one_thread().block_on(async {
-            // A full drive starts, serves, and can be emptied.
+            // A full drive can be opened, read and deleted from.
             let drive = disk.open(seed + 10);
-            assert_eq!(drive.report().fitness, None, "it cannot be tried now");
+            assert_eq!(drive.report().fitness, None, "a full file system cannot be probed");
             assert_holds(&*drive, &record(name(seed * 1000, 0), 5000)).await;
             assert!(drive.delete(name(seed * 1000, 0)).await.unwrap());
             assert_eq!(drive.health().writable, Ok(()));
@@ -218,7 +218,7 @@ fn writes_come_back_to_a_full_drive_that_was_cleared() {
 }
 
 #[tokio::test]
-async fn a_drive_says_that_a_write_hangs_and_takes_writes_again_when_it_is_over() {
+async fn hung_write_makes_drive_temporarily_read_only() {
     let (files, clock) = (FaultyFiles::new(1, FaultPlan::default()), ManualClock::at(WallTime(5)));
     let (dir, options) = (format(files.shared(), Path::new("/drive")), options(Shell::Thread, IndexKind::Memory));
     let drive = Drive::open(dir, &options, clock.clone(), SeededEntropy::new(1)).unwrap();
@@ -241,7 +241,7 @@ async fn a_drive_says_that_a_write_hangs_and_takes_writes_again_when_it_is_over(
         hold.set(false);
     };
     tokio::join!(drive.put(record(name(1, 0), 9000)), meanwhile).0.unwrap();
-    // The writer answers first, and says then that it is free.
+    // The writer acknowledges the put before it clears its busy time, so wait for it.
     drive.core.journal.sync().await.unwrap();
     drive.put(record(name(2, 0), 9000)).await.unwrap();
     assert_balanced(&drive).await;

@@ -1,4 +1,4 @@
-//! The conformance suite, over every kind of drive.
+//! Runs the conformance suite on each drive configuration.
 
 use cairn_journal::files::real::RealFiles;
 use tempfile::TempDir;
@@ -6,7 +6,6 @@ use tempfile::TempDir;
 use super::*;
 use crate::conformance;
 
-/// A store whose directory goes with it.
 fn run_on_disk(options: DriveOptions, workers: usize) {
     let base = TempDir::new().unwrap();
     let made = std::cell::Cell::new(0);
@@ -20,19 +19,19 @@ fn run_on_disk(options: DriveOptions, workers: usize) {
 }
 
 #[test]
-fn on_a_disk_with_an_index_in_memory() {
-    // As it runs in earnest, but for the reserve, which a test's machine may not have.
+fn conforms_on_disk_with_memory_index() {
+    // Production options, except for the reserve, which the test machine may not have space for.
     run_on_disk(DriveOptions { reserve_bytes: Some(0), ..DriveOptions::default() }, 2);
 }
 
 #[test]
-fn on_a_disk_with_an_index_in_sled() {
+fn conforms_on_disk_with_sled_index() {
     let index = IndexKind::Sled { cache_bytes: 1 << 20 };
     run_on_disk(DriveOptions { segment_bytes: Some(8 << 20), ..options(Shell::Thread, index) }, 2);
 }
 
 #[test]
-fn with_everything_on_one_task() {
+fn conforms_on_single_task() {
     for cache_miss in [0.0, 0.5, 1.0] {
         let made = std::cell::Cell::new(0);
         one_thread().block_on(conformance::all(|| async {
@@ -46,9 +45,9 @@ fn with_everything_on_one_task() {
     }
 }
 
-/// Chunks longer than the whole queue, a cache that holds next to nothing, one reading thread: slower, not wrong.
+/// Chunks are larger than the write queue, the head cache is disabled, and only one read runs at a time.
 #[test]
-fn with_hardly_any_room() {
+fn conforms_with_minimal_resources() {
     let tight = DriveOptions { queue_bytes: 8192, head_cache_bytes: 0, reads_max: 1, ..DriveOptions::default() };
     run_on_disk(DriveOptions { reserve_bytes: Some(0), ..tight }, 2);
 }

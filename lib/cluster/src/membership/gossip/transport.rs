@@ -1,9 +1,8 @@
-//! chitchat's messages as calls between nodes.
+//! A chitchat transport that sends messages as RPCs.
 //!
-//! chitchat would send datagrams, which carry no proof of who sent them. A call's connection does: fresh nonces of both
-//! ends, both node ids and the cluster's secret are in its keys, so nothing can be forged, changed or played back, and a
-//! message has no size at which it no longer fits. What datagrams do better, never to wait, is kept: a message that
-//! cannot be sent at once is dropped.
+//! chitchat normally uses UDP, which does not authenticate the sender. The keys of an RPC connection are derived from
+//! both nonces, both node ids and the cluster secret, so messages cannot be forged, modified or replayed. As with UDP,
+//! sending never blocks: a message that cannot be sent immediately is dropped.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -25,21 +24,21 @@ use crate::client::pool::Pool;
 use crate::message::Payload;
 use crate::service::{Declined, Failure, Method, Reply, Request, Service, ServiceId};
 
-/// A message of chitchat, with the address of its sender's listener as the head.
+/// The body is a chitchat message, and the head is the address of the sender's listener.
 const GOSSIP: Method = Method(1);
 
-/// Messages that arrived and were not looked at yet. More are dropped, as a socket does.
+/// The capacity of the receive queue. Further messages are dropped.
 const WAITING_MAX: usize = 256;
 
-/// Messages on their way at a time. Each waits for its answer, which is empty; those to nodes that are gone wait longest.
+/// The most sends in progress. Each waits for an empty response, or for a timeout if the peer is down.
 const SENDING_MAX: usize = 64;
 
-/// The longest message. chitchat keeps below what fits a datagram.
+/// chitchat keeps its messages within the maximum UDP payload.
 const MESSAGE_BYTES_MAX: usize = 65_507;
 
 type Arrived = (SocketAddr, ChitchatMessage);
 
-/// Takes gossip from other nodes. Stands behind the listener under [`ServiceId::MEMBERSHIP`].
+/// Receives gossip. Register it under [`ServiceId::MEMBERSHIP`].
 pub struct GossipService(mpsc::Sender<Arrived>);
 
 impl fmt::Debug for GossipService {
@@ -48,7 +47,7 @@ impl fmt::Debug for GossipService {
     }
 }
 
-/// Where a [`GossipService`] puts what it takes.
+/// The queue of messages received by a [`GossipService`].
 pub struct Inbox(mpsc::Receiver<Arrived>);
 
 impl fmt::Debug for Inbox {
@@ -58,7 +57,7 @@ impl fmt::Debug for Inbox {
 }
 
 impl GossipService {
-    /// The service, which must exist before the listener does, and its inbox, which gossip takes when it starts.
+    /// The service is needed to start the listener, and the inbox to start gossip afterwards.
     pub fn new() -> (Arc<Self>, Inbox) {
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
         (Arc::new(Self(sender)), Inbox(receiver))
@@ -86,7 +85,7 @@ impl Service for GossipService {
     }
 }
 
-/// Opens once: there is one inbox.
+/// Can be opened only once, because there is one inbox.
 pub(super) struct PoolTransport {
     pool: Arc<Pool>,
     address: SocketAddr,
@@ -95,7 +94,7 @@ pub(super) struct PoolTransport {
 }
 
 impl PoolTransport {
-    /// A message that is not taken within some rounds of gossip is told better by a later one.
+    /// Sends time out after a few gossip rounds, when a later message has superseded them.
     pub(super) fn new(pool: Arc<Pool>, address: SocketAddr, inbox: Inbox, interval: Duration) -> Self {
         Self { pool, address, inbox: Mutex::new(Some(inbox)), patience: interval * 4 }
     }
@@ -108,7 +107,7 @@ impl Transport for PoolTransport {
         Ok(Box::new(PoolSocket {
             pool: self.pool.clone(),
             from: Bytes::from(self.address.to_string()),
-            inbox: inbox.context("gossip runs already")?,
+            inbox: inbox.context("gossip is already running")?,
             sending: Arc::new(Semaphore::new(SENDING_MAX)),
             patience: self.patience,
         }))
@@ -127,7 +126,7 @@ struct PoolSocket {
 impl Socket for PoolSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         let Ok(place) = self.sending.clone().try_acquire_owned() else {
-            tracing::debug!(%to, "gossip is dropped: too much is on its way");
+            tracing::debug!(%to, "gossip message dropped: too many sends in progress");
             return Ok(());
         };
         let body = Payload::Sealed(Bytes::from(message.serialize_to_vec()));
@@ -135,7 +134,7 @@ impl Socket for PoolSocket {
         let (pool, patience) = (self.pool.clone(), self.patience);
         tokio::spawn(async move {
             if let Err(error) = pool.call(Target::At(to), Class::Control, call, patience).await {
-                tracing::debug!(%to, %error, "gossip did not arrive");
+                tracing::debug!(%to, %error, "failed to send gossip");
             }
             drop(place);
         });
@@ -143,6 +142,6 @@ impl Socket for PoolSocket {
     }
 
     async fn recv(&mut self) -> anyhow::Result<Arrived> {
-        self.inbox.0.recv().await.context("the gossip service is gone")
+        self.inbox.0.recv().await.context("the gossip service has stopped")
     }
 }

@@ -1,4 +1,4 @@
-//! One stream of the simulated network: two pipes with what is on its way in them.
+//! One simulated stream, made of a pipe for each direction.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,24 +14,23 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::World;
 
-/// What may be on its way in one direction before its writer waits.
+/// The most bytes in flight in one direction before the writer blocks.
 const PIPE_BYTES: usize = 256 * 1024;
 
-/// Both directions of a stream.
 #[derive(Debug)]
 pub(super) struct Link {
     world: Arc<World>,
-    /// From the connecting machine, from the accepting one.
+    /// Index 0 is written by the connecting machine and index 1 by the accepting machine.
     pipes: [Mutex<Pipe>; 2],
     machines: [IpAddr; 2],
 }
 
 #[derive(Debug)]
 struct Pipe {
-    /// When each write arrives.
+    /// Writes in flight, with their arrival times.
     written: VecDeque<(Instant, Bytes)>,
     bytes: usize,
-    /// How many bytes may still pass before the stream breaks.
+    /// The bytes that may still pass before the stream is reset.
     allowance: Option<u64>,
     ended: bool,
     broken: bool,
@@ -70,12 +69,12 @@ impl Link {
         self.machines.contains(&machine)
     }
 
-    /// Whoever waits looks again.
+    /// Wakes all blocked readers and writers.
     pub(super) fn wake(&self) {
         [0, 1].into_iter().for_each(|index| self.pipe(index).wake());
     }
 
-    /// Breaks both directions; what was on its way is lost.
+    /// Resets both directions and discards the data in flight.
     pub(super) fn cut(&self) {
         for index in [0, 1] {
             let mut pipe = self.pipe(index);
@@ -86,10 +85,9 @@ impl Link {
     }
 }
 
-/// One end of a stream.
 pub(super) struct End {
     link: Arc<Link>,
-    /// The pipe that this end writes to; it reads from the other.
+    /// The index of the pipe that this end writes to. It reads from the other.
     out: usize,
     arriving: Option<Pin<Box<Sleep>>>,
 }
@@ -102,7 +100,7 @@ impl End {
 
 impl Drop for End {
     fn drop(&mut self) {
-        // What was written still arrives; what is written to us from now on does not.
+        // Data already written is still delivered, but further writes by the peer fail.
         let mut out = self.link.pipe(self.out);
         out.ended = true;
         out.wake();
@@ -190,7 +188,7 @@ impl AsyncWrite for End {
         {
             written[(flip >> 3) as usize % taken] ^= 1 << (flip & 7);
         }
-        // Never before what was written earlier.
+        // Preserve the order of writes.
         let arrives = (Instant::now() + delay).max(pipe.written.back().map_or_else(Instant::now, |(last, _)| *last));
         pipe.bytes += taken;
         pipe.written.push_back((arrives, Bytes::from(written)));

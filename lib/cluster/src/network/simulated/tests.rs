@@ -1,4 +1,4 @@
-//! The simulated network carries bytes in order, and breaks as it is told.
+//! Tests of delivery and fault injection in the simulated network.
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout};
@@ -18,7 +18,7 @@ async fn pair(network: &SimulatedNetwork) -> (BoxStream, BoxStream) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bytes_arrive_whole_in_order_and_after_their_delay() {
+async fn bytes_arrive_in_order_after_delay() {
     let network = SimulatedNetwork::new(1);
     let delay = Duration::from_millis(5)..=Duration::from_millis(50);
     network.set_faults(Faults { delay, ..Faults::default() });
@@ -38,7 +38,7 @@ async fn bytes_arrive_whole_in_order_and_after_their_delay() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn parted_machines_hear_nothing_until_they_are_healed() {
+async fn partition_delays_traffic_until_healed() {
     let network = SimulatedNetwork::new(2);
     let (mut ours, mut theirs) = pair(&network).await;
     network.part(machine(1), machine(2));
@@ -54,7 +54,7 @@ async fn parted_machines_hear_nothing_until_they_are_healed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crash_breaks_what_is_open_and_refuses_what_comes() {
+async fn crash_resets_streams_and_refuses_connections() {
     let network = SimulatedNetwork::new(3);
     let (mut ours, mut theirs) = pair(&network).await;
     network.crash(machine(2));
@@ -66,7 +66,7 @@ async fn a_crash_breaks_what_is_open_and_refuses_what_comes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cuts_and_flips_come_from_the_seed() {
+async fn resets_and_corruption_are_determined_by_seed() {
     let run = async |seed| {
         let network = SimulatedNetwork::new(seed);
         network.set_faults(Faults { cut_one_in: 1, cut_bytes_max: 5000, flip_one_in: 10, ..Faults::default() });

@@ -1,8 +1,8 @@
-//! Ranges that are gone through in order: the right bytes whatever is lost, and no block read twice.
+//! Tests of sequential reads with and without read-ahead.
 
 use super::*;
 
-/// Goes through a range in steps of at most so many bytes.
+/// Reads and checks a range in steps of at most `most` bytes.
 fn go_through(stripe: &Fixture, range: Range<u64>, most: u64, mut ahead: Option<Ahead>) {
     let mut at = range.start;
     while at < range.end {
@@ -18,7 +18,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
     #[test]
-    fn any_range_is_gone_through_after_any_m_losses(
+    fn sequential_read_survives_m_losses(
         geometry in prop_oneof![Just("1+1"), Just("2+2"), Just("4+2"), Just("8+4")],
         packed: bool,
         length in 1..2_000_000usize,
@@ -44,7 +44,7 @@ proptest! {
 }
 
 #[test]
-fn no_block_is_read_twice_for_the_sake_of_another() {
+fn read_ahead_reads_no_block_twice() {
     const LENGTH: u64 = 4_000_000;
     const STEP: u64 = 512 * 1024;
     let stripe = Fixture::new("4+2", LARGE_BLOCK_BYTES, &[LENGTH as usize]);
@@ -53,18 +53,18 @@ fn no_block_is_read_twice_for_the_sake_of_another() {
     let ahead_bytes = || stripe.reader.ahead_bytes(&stripe.places, 0..LENGTH);
 
     go_through(&stripe, 0..LENGTH, STEP, None);
-    assert!(read() <= 4 * chunk, "steps end where blocks do, in every chunk");
+    assert!(read() <= 4 * chunk, "steps end at block boundaries");
 
     stripe.fail(1, Harm::Unavailable);
     stripe.fail(3, Harm::Unavailable);
-    assert_eq!(ahead_bytes(), None, "nobody has noticed yet");
+    assert_eq!(ahead_bytes(), None, "no read has failed yet");
     go_through(&stripe, 0..LENGTH, STEP, None);
-    assert!(read() > 8 * chunk, "what is kept nowhere is read again and again");
+    assert!(read() > 8 * chunk, "without read-ahead, survivors are read repeatedly");
     assert_eq!(ahead_bytes(), Some(LENGTH - chunk));
     go_through(&stripe, 0..LENGTH, STEP, Some(Ahead::default()));
     assert!(read() <= 4 * chunk);
 
     [1, 3].into_iter().for_each(|position| stripe.drive_of(position).set_fault(None));
     go_through(&stripe, 0..LENGTH, STEP, None);
-    assert_eq!(ahead_bytes(), None, "they are back");
+    assert_eq!(ahead_bytes(), None, "the drives are available again");
 }

@@ -1,4 +1,4 @@
-//! The bytes of one file, sparse, and the changes that make them.
+//! The sparse contents of a simulated file.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,7 +12,7 @@ pub(super) const PAGE_BYTES: u64 = 4096;
 
 type Page = [u8; PAGE_BYTES as usize];
 
-/// One change, as it travels to the device.
+/// A mutation of a file.
 #[derive(Debug, Clone)]
 pub(super) enum Change {
     Write { offset: u64, bytes: Bytes },
@@ -21,12 +21,12 @@ pub(super) enum Change {
     Punch { offset: u64, length: u64 },
 }
 
-/// Cheap to clone: pages are shared until one of the two is changed.
+/// Pages are copy-on-write, so cloning is cheap.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Content {
     pub length: u64,
     pages: BTreeMap<u64, Arc<Page>>,
-    /// The pages that take room, written or only promised.
+    /// Pages that use space, whether written or preallocated.
     pub allocated: Ranges,
 }
 
@@ -53,7 +53,7 @@ impl Content {
         }
     }
 
-    /// Fills the buffer; what was never written reads zero. The caller has checked the length.
+    /// Unwritten ranges read as zeros. The caller checks the length.
     pub fn read(&self, buffer: &mut [u8], offset: u64) {
         buffer.fill(0);
         let end = offset + buffer.len() as u64;
@@ -65,7 +65,7 @@ impl Content {
         }
     }
 
-    /// How much more room a change would take, in pages.
+    /// The number of additional pages that a change would allocate.
     pub fn pages_needed(&self, change: &Change) -> u64 {
         match change {
             Change::Write { offset, bytes } => self.allocated.missing(pages(*offset..offset + bytes.len() as u64)),
@@ -103,7 +103,7 @@ impl Content {
         self.allocated.insert(pages(offset..end));
     }
 
-    /// Zeros a range; pages that lie in it whole are given back.
+    /// Zeroes a range and frees the pages that it covers completely.
     fn clear(&mut self, range: Range<u64>) {
         let whole = range.start.div_ceil(PAGE_BYTES)..range.end / PAGE_BYTES;
         for number in pages(range.clone()).filter(|number| !whole.contains(number)) {

@@ -1,4 +1,4 @@
-//! The whole disk: names and files, as they are shown and as they would survive.
+//! The state of the simulated disk: visible, pending and durable names and file contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,13 +15,13 @@ use super::plan::{FaultPlan, Lie, Operation};
 use super::ranges::Ranges;
 use crate::files::{DirEntry, Space};
 
-/// Like an inode number: a file keeps it under any name.
+/// An inode number.
 pub(super) type FileId = u64;
 
-/// Sectors are what devices write as one; a torn write ends where one does, or in the middle of one.
+/// The granularity at which the parts of a write can be reordered.
 const SECTOR_BYTES: u64 = 512;
 
-/// What had been made durable at one moment.
+/// The durable state at one point in time.
 #[derive(Debug, Clone, Default)]
 pub struct Snapshot {
     files: BTreeMap<FileId, Content>,
@@ -33,13 +33,13 @@ pub struct Snapshot {
 struct Inode {
     shown: Content,
     durable: Content,
-    /// Written, not yet synced, in order.
+    /// Unsynced changes, in order.
     pending: Vec<Change>,
     unreadable: Ranges,
     locked: bool,
 }
 
-/// One change of names. A rename is one: it survives whole or not at all.
+/// A directory change. Each is atomic in a crash, including a rename.
 #[derive(Debug, Clone)]
 enum NameChange {
     Link(PathBuf, FileId),
@@ -54,7 +54,7 @@ pub(super) struct Disk {
     pub lie_next: Vec<(Lie, String)>,
     pub power_off_after: Option<u64>,
     pub changes: u64,
-    /// Counts crashes; a file that was opened before one is dead.
+    /// Incremented by each crash, which invalidates open files.
     pub boot: u64,
     powerless: bool,
     entropy: Arc<SeededEntropy>,
@@ -66,10 +66,10 @@ pub(super) struct Disk {
     dirs: BTreeSet<PathBuf>,
 }
 
-/// What the faults decided about a change.
+/// The injected outcome of a change.
 enum Fate {
     Done,
-    /// It fails, but may have happened.
+    /// Returns an error, but may take effect.
     Fails,
 }
 
@@ -196,7 +196,7 @@ impl Disk {
         if !self.is_dir(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        // A failed sync of a directory leaves its changes pending: the kernel's journal still has them.
+        // A failed directory sync leaves the changes pending, because they remain in the filesystem's journal.
         self.change(Operation::SyncDir, path)?.result()?;
         for change in std::mem::take(&mut self.pending) {
             if change.touches(path) {
@@ -247,7 +247,7 @@ impl Disk {
         Ok(())
     }
 
-    /// What reached the device: everything but what a failed sync left behind. Reading makes nothing durable.
+    /// Returns what the device holds, which excludes writes dropped by a failed sync. Makes nothing durable.
     pub fn read_device(&mut self, id: FileId, path: &Path, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         if !self.plan.device_reads {
             return Err(io::ErrorKind::Unsupported.into());
@@ -275,11 +275,11 @@ impl Disk {
             }
             Ok(Fate::Fails) => {
                 if power && self.powerless {
-                    // The power went in the midst of it: what was pending still is, and the crash decides.
+                    // The power failed during the sync. The changes stay pending until the crash resolves them.
                     return Err(no_power());
                 }
-                // The kernel gives up on the bytes that were pending, and goes on showing them; some may have arrived. The
-                // map of the file (its length, its holes) is kept in a journal of its own and is only late.
+                // The kernel drops the dirty data but keeps it visible; some may have reached the device. File metadata
+                // (length, holes) is journaled separately and is only delayed.
                 let pending = std::mem::take(&mut self.inode(id).pending);
                 let arrived = pending.into_iter().flat_map(|change| match change {
                     Change::Write { .. } => self.survivors(change),
@@ -347,7 +347,7 @@ impl Disk {
 
     // Faults.
 
-    /// Every change comes through here: the power may go, the plan may want it to fail.
+    /// Decides the outcome of a mutation from the power state and the fault plan.
     fn change(&mut self, operation: Operation, path: &Path) -> io::Result<Fate> {
         self.check_power()?;
         self.changes += 1;
@@ -374,7 +374,7 @@ impl Disk {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let fate = self.change(Operation::Write, path)?;
-        // Of a write that failed, any part may have been done.
+        // Any part of a failed write may have been applied.
         let done = match fate {
             Fate::Done => vec![change],
             Fate::Fails => self.survivors(change),
@@ -393,7 +393,7 @@ impl Disk {
         fate.result()
     }
 
-    /// Puts bytes over some pages of some file, on the device alone.
+    /// Overwrites a random page-aligned range of a random file, on the device only.
     fn misdirect(&mut self, bytes: Bytes) {
         let ids: Vec<FileId> =
             self.files.iter().filter(|(_, inode)| inode.durable.length >= PAGE_BYTES).map(|(&id, _)| id).collect();
@@ -413,7 +413,7 @@ impl Disk {
         hit.map(|hit| self.lie_next.remove(hit).0)
     }
 
-    /// What is left of a change that was under way: all, nothing, or for a write or a hole some of it.
+    /// The part of an interrupted change that takes effect: all, nothing, or a part of a write or hole.
     fn survivors(&mut self, change: Change) -> Vec<Change> {
         if let Change::Punch { offset, length } = change
             && self.plan.tears_holes
@@ -435,10 +435,10 @@ impl Disk {
         match self.entropy.next_u64() % 5 {
             0 => Vec::new(),
             1 => vec![piece(0..length)],
-            // Torn at any byte: the front arrived, or the back.
+            // Torn at any byte: a prefix or a suffix survives.
             2 => vec![piece(0..self.below(length + 1))],
             3 => vec![piece(self.below(length + 1)..length)],
-            // Any sectors, in any order.
+            // Any subset of the sectors survives.
             _ => {
                 let first = SECTOR_BYTES - offset % SECTOR_BYTES;
                 let mut cuts = vec![0];
@@ -477,7 +477,7 @@ impl Disk {
     }
 
     fn chance(&mut self, chance: f64) -> bool {
-        // Asked only where there is a chance, so that a plan without faults leaves the seed's sequence alone.
+        // Draw only for nonzero probabilities, so that a plan without faults does not advance the generator.
         chance > 0.0 && (self.entropy.next_u64() >> 11) as f64 / ((1u64 << 53) as f64) < chance
     }
 
@@ -492,7 +492,7 @@ impl Disk {
     // Bookkeeping.
 
     fn inode(&mut self, id: FileId) -> &mut Inode {
-        self.files.get_mut(&id).expect("a file lives while it is open")
+        self.files.get_mut(&id).expect("an open file has an inode")
     }
 
     fn is_dir(&self, path: &Path) -> bool {

@@ -1,7 +1,6 @@
-//! What happens before an operation begins: how a test makes a disk slow, or has it stand still.
+//! A hook that runs before each operation, to simulate a slow or hung disk.
 //!
-//! Latency is the test's own: it may move a clock by hand (so that simulated time passes), wait for a message (a disk that
-//! hangs until it is told to go on), or count. Nothing of the disk is locked meanwhile.
+//! The hook may advance a simulated clock, block or count calls. No disk lock is held while it runs.
 
 use std::fmt;
 use std::path::Path;
@@ -25,7 +24,7 @@ impl Hook {
     }
 
     pub fn run(&self, operation: Operation, path: &Path) {
-        // Taken out of the lock first: it may stand still for as long as the test likes.
+        // Release the lock first, because the hook may block indefinitely.
         let before = self.0.read().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(before) = before {
             before(operation, path);

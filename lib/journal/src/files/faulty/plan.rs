@@ -1,49 +1,45 @@
-//! What goes wrong, and how often.
+//! The kinds and probabilities of injected faults.
 
-/// What may be made to fail.
+/// An operation that can be made to fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Operation {
-    /// Reading, from memory or from the device.
+    /// A buffered or direct read.
     Read,
     /// Writing, allocating, punching, truncating.
     Write,
-    /// Making a file durable. What was pending then never reaches the device, though it is shown.
+    /// A file sync. On failure, pending writes stay visible but may never reach the device.
     Sync,
     /// Creating, renaming or removing a file.
     Name,
-    /// Making a directory durable.
     SyncDir,
 }
 
-/// How a device lies about a write that it acknowledges.
+/// A write that is acknowledged but not stored correctly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lie {
-    /// It arrives nowhere: what stood there before stays, a stale block.
+    /// The old data remains on the device.
     Lost,
-    /// It arrives in another place, of this file or another one, over whatever was there.
+    /// The data overwrites another location, in this file or another.
     Misdirected,
 }
 
-/// Chances (0 to 1) that an operation fails, and the size of the disk. The default: nothing fails, and there is room.
+/// Fault probabilities (0 to 1) and disk properties. By default nothing fails.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FaultPlan {
-    /// Of an input/output error when reading.
     pub read_error: f64,
-    /// Of one when writing; a part may have been written.
+    /// A failed write may be partly applied.
     pub write_error: f64,
-    /// Of one when syncing.
     pub sync_error: f64,
-    /// That a read from memory finds nothing there.
+    /// The probability that a cached read misses.
     pub cache_miss: f64,
-    /// The size of the disk.
     pub capacity_bytes: u64,
     /// Whether another program has taken every free block, and takes each one that is freed. No file can be created or grow.
     pub filled: bool,
-    /// Whether the device can be read past the kernel's memory.
+    /// Whether direct reads are supported.
     pub device_reads: bool,
     /// Whether holes can be punched.
     pub punches: bool,
-    /// Whether a power cut may leave only the front or the back of one: filesystems make long holes in several steps.
+    /// Whether a power failure can leave a hole partly punched. Filesystems punch large holes in several steps.
     pub tears_holes: bool,
 }
 

@@ -1,9 +1,9 @@
-//! Sets of block numbers, kept as runs: a preallocated file has one, however long it is.
+//! A set of block numbers stored as ranges, so that a preallocated file needs one entry.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Disjoint, non-touching runs, by their start.
+/// Maps starts to ends. Ranges are disjoint and not adjacent.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Ranges {
     runs: BTreeMap<u64, u64>,

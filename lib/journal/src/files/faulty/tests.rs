@@ -1,4 +1,4 @@
-//! That the faulty filesystem fails as it says it does: a twin that never loses anything would prove nothing.
+//! Tests that the simulated filesystem produces the faults that it documents. Crash tests depend on that.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -34,7 +34,7 @@ fn shown(file: &dyn File) -> Vec<u8> {
     buffer
 }
 
-/// Two writes over one sync, then a crash, for many seeds.
+/// Returns a file's contents after a synced write, two unsynced writes and a crash.
 fn after_crash(seed: u64) -> Vec<u8> {
     let files = disk(seed, FaultPlan::default());
     let file = durable_file(&files, "f", 8192);
@@ -43,12 +43,12 @@ fn after_crash(seed: u64) -> Vec<u8> {
     file.write_all_vectored_at(&[Bytes::from(vec![2; 2048])], 0).unwrap();
     file.write_all_vectored_at(&[Bytes::from(vec![3; 4096])], 4096).unwrap();
     files.crash();
-    assert!(file.len().is_err(), "a file that was open when the power went is dead");
+    assert!(file.len().is_err(), "a crash invalidates open files");
     shown(&*files.open(&path("f")).unwrap())
 }
 
 #[test]
-fn what_is_not_synced_may_be_lost_torn_or_reordered() {
+fn unsynced_writes_may_be_lost_torn_or_reordered() {
     let mut seen = BTreeSet::new();
     for seed in 0..200 {
         let bytes = after_crash(seed);
@@ -65,13 +65,13 @@ fn what_is_not_synced_may_be_lost_torn_or_reordered() {
     }
     for first in ["lost", "kept", "torn"] {
         for second in ["lost", "kept", "torn"] {
-            assert!(seen.contains(&(first, second)), "the first {first} and the second {second} never came");
+            assert!(seen.contains(&(first, second)), "never observed: first {first}, second {second}");
         }
     }
 }
 
 #[test]
-fn a_name_that_was_not_synced_may_be_lost() {
+fn unsynced_directory_changes_may_be_lost() {
     let mut survived = BTreeSet::new();
     for seed in 0..50 {
         let files = disk(seed, FaultPlan::default());
@@ -82,11 +82,11 @@ fn a_name_that_was_not_synced_may_be_lost() {
         files.crash();
         survived.insert((files.open(&path("old")).is_ok(), files.open(&path("new")).is_ok()));
     }
-    assert_eq!(survived.len(), 4, "every combination comes");
+    assert_eq!(survived.len(), 4, "every combination occurs");
 }
 
 #[test]
-fn a_failed_sync_leaves_bytes_that_only_the_kernel_has() {
+fn failed_sync_leaves_data_only_in_page_cache() {
     let mut arrived = 0;
     for seed in 0..20 {
         let files = disk(seed, FaultPlan::default());
@@ -95,7 +95,7 @@ fn a_failed_sync_leaves_bytes_that_only_the_kernel_has() {
         files.fail_next(Operation::Sync, "f");
         assert!(file.sync_data().is_err());
         file.sync_data().unwrap();
-        assert_eq!(shown(&*file), [9; 4096], "the kernel goes on showing it");
+        assert_eq!(shown(&*file), [9; 4096], "the data stays visible");
         let mut device = [0; 4096];
         file.read_exact_at_device(&mut device, 0).unwrap();
         let mut again = [0; 4096];
@@ -109,7 +109,7 @@ fn a_failed_sync_leaves_bytes_that_only_the_kernel_has() {
 }
 
 #[test]
-fn a_lost_punch_brings_the_bytes_back() {
+fn unsynced_punch_may_be_lost() {
     let mut back = 0;
     for seed in 0..20 {
         let files = disk(seed, FaultPlan::default());
@@ -124,7 +124,7 @@ fn a_lost_punch_brings_the_bytes_back() {
 }
 
 #[test]
-fn a_full_disk_says_so_and_takes_what_fits() {
+fn capacity_is_enforced() {
     let files = disk(1, FaultPlan { capacity_bytes: 4 * 4096, ..FaultPlan::default() });
     let file = files.create(&path("f")).unwrap();
     file.allocate(3 * 4096).unwrap();
@@ -136,7 +136,7 @@ fn a_full_disk_says_so_and_takes_what_fits() {
 }
 
 #[test]
-fn the_power_goes_in_the_midst_of_any_operation() {
+fn power_can_fail_during_any_operation() {
     let run = |after: Option<u64>| {
         let files = disk(3, FaultPlan::default());
         if let Some(after) = after {
@@ -156,7 +156,7 @@ fn the_power_goes_in_the_midst_of_any_operation() {
     assert_eq!(changes, 4);
     for after in 0..changes {
         let (done, files) = run(Some(after));
-        assert!(!done, "nothing goes on without power");
+        assert!(!done, "operations fail without power");
         assert!(files.list(Path::new(DIR)).is_err());
         files.crash();
         files.list(Path::new(DIR)).unwrap();
@@ -164,7 +164,7 @@ fn the_power_goes_in_the_midst_of_any_operation() {
 }
 
 #[test]
-fn snapshots_are_filesystems_of_their_own() {
+fn snapshots_are_independent() {
     let files = disk(1, FaultPlan::default());
     let file = durable_file(&files, "f", 0);
     file.write_all_vectored_at(&[Bytes::from_static(b"one")], 0).unwrap();
@@ -178,7 +178,7 @@ fn snapshots_are_filesystems_of_their_own() {
 }
 
 #[test]
-fn rot_and_bad_blocks_are_where_they_were_put() {
+fn bit_flips_and_unreadable_ranges_are_localized() {
     let files = disk(1, FaultPlan::default());
     let file = durable_file(&files, "f", 8192);
     files.flip_bit(&path("f"), 5000, 3).unwrap();
@@ -193,7 +193,7 @@ fn rot_and_bad_blocks_are_where_they_were_put() {
 }
 
 #[test]
-fn a_lost_write_leaves_what_was_there_and_a_misdirected_one_is_elsewhere() {
+fn silent_faults_lose_or_misdirect_writes() {
     for lie in [Lie::Lost, Lie::Misdirected] {
         let files = disk(1, FaultPlan::default());
         let file = durable_file(&files, "f", 0);
@@ -206,7 +206,7 @@ fn a_lost_write_leaves_what_was_there_and_a_misdirected_one_is_elsewhere() {
         file.write_all_vectored_at(&[Bytes::from(vec![2; 4096])], 0).unwrap();
         file.sync_data().unwrap();
         other.sync_data().unwrap();
-        assert_eq!(shown(&*file)[..4096], [2; 4096], "the kernel shows it where it belongs");
+        assert_eq!(shown(&*file)[..4096], [2; 4096], "the write is visible at its offset");
         let mut device = [0; 4096];
         file.read_exact_at_device(&mut device, 0).unwrap();
         assert_eq!(device, [1; 4096], "the device has what was there before");
@@ -218,12 +218,12 @@ fn a_lost_write_leaves_what_was_there_and_a_misdirected_one_is_elsewhere() {
 }
 
 #[test]
-fn a_slow_disk_is_slow_before_each_operation() {
+fn hook_runs_before_each_operation() {
     let files = disk(1, FaultPlan::default());
     let seen = Arc::new(Mutex::new(Vec::new()));
     let (noted, other) = (seen.clone(), files.clone());
     files.before_each(move |operation, path| {
-        assert!(other.list(Path::new(DIR)).is_ok(), "nothing is locked meanwhile");
+        assert!(other.list(Path::new(DIR)).is_ok(), "no lock is held during the hook");
         noted.lock().unwrap().push((operation, path.to_owned()));
     });
     let file = durable_file(&files, "f", 4096);

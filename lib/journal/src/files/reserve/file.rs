@@ -20,7 +20,6 @@ pub(super) struct ReserveFile {
     stored: OnceLock<Arc<Stored>>,
 }
 
-/// Where a file is.
 enum Place<'a> {
     Ordinary(&'a dyn File),
     Stored(&'a Stored),

@@ -1,4 +1,4 @@
-//! The reserves of all drives of a node, as one [`Files`] that routes each path to its drive.
+//! The reserves of all drives of a node, as one [`FileSystem`] that routes each path to its drive.
 
 use std::io;
 use std::path::Path;

@@ -4,9 +4,10 @@
 //! commit:  sync the data -> write one copy of the table -> sync -> write the other copy -> sync
 //! ```
 //!
-//! The table therefore never names bytes that are not durable, one copy is always whole, and damage to one copy loses
-//! nothing. An extent is reused only after a commit that no longer lists it, and after its last reader has closed the file.
-//! After a failed write or sync the state of the device is unknown, and all changes are refused until the next start.
+//! The table therefore never refers to data that is not durable, one copy is always complete, and damage to one copy
+//! loses nothing. An extent is reused only after a commit that no longer lists it, and after its last reader has closed
+//! the file. After a failed write or sync the state of the device is unknown, and all changes are rejected until the
+//! next start.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -229,7 +230,7 @@ impl Store {
         })
     }
 
-    /// Writes bytes at an offset behind the prefix, and zeros between the file's end and that offset.
+    /// Writes at an offset after the prefix, zero-filling any gap after the current end.
     pub fn write(&self, stored: &Stored, bytes: &Bytes, offset: u64) -> io::Result<()> {
         self.change(|writer| {
             let (file, end) = (self.backing()?, offset + bytes.len() as u64);

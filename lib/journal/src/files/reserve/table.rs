@@ -39,7 +39,7 @@ pub(super) struct Entry {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Table {
-    /// Grows with each commit; the valid copy with the greater one counts.
+    /// Incremented by each commit. The valid copy with the higher sequence is current.
     pub sequence: u64,
     pub entries: Vec<Entry>,
 }
@@ -79,7 +79,7 @@ impl Table {
             return Ok(None);
         }
         if version != VERSION {
-            let why = format!("the reserve has format version {version}, this release knows {VERSION}");
+            let why = format!("the metadata reserve has format version {version}, but this release supports {VERSION}");
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
         Ok(entries(&covered[HEADER_BYTES..]).map(|entries| Self { sequence, entries }))

@@ -1,4 +1,4 @@
-//! Round trips, and what is refused.
+//! Round-trip and validation tests for the run format.
 
 use proptest::prelude::*;
 
@@ -20,7 +20,7 @@ fn footer(separators: &[&[u8]]) -> (Vec<u8>, u64) {
 }
 
 #[test]
-fn header_and_trailer_survive() {
+fn header_and_trailer_round_trip() {
     assert_eq!(Header::decode(&header().encode()).unwrap(), header());
     let trailer = Trailer { footer_at: 500, footer_bytes: 100, hash: RunHash([3; 32]) };
     assert_eq!(Trailer::decode(&trailer.encode(), 664).unwrap(), trailer);
@@ -28,7 +28,7 @@ fn header_and_trailer_survive() {
 }
 
 #[test]
-fn foreign_newer_and_flipped_headers_are_told_apart() {
+fn foreign_newer_and_corrupt_headers_are_distinguished() {
     let mut foreign = header().encode();
     foreign[0] = b'X';
     assert!(matches!(Header::decode(&foreign), Err(RunRefusal::Foreign(_))));
@@ -47,7 +47,7 @@ fn foreign_newer_and_flipped_headers_are_told_apart() {
 }
 
 #[test]
-fn a_footer_is_searched_by_its_separators() {
+fn footer_finds_blocks_by_separator() {
     let (bytes, end) = footer(&[b"", b"c", b"mm"]);
     let footer = Footer::decode(Bytes::from(bytes), end).unwrap();
     assert_eq!((footer.entries, footer.removals, footer.blocks()), (5, 2, 3));
@@ -61,7 +61,7 @@ fn a_footer_is_searched_by_its_separators() {
 }
 
 #[test]
-fn a_footer_that_is_cut_off_too_long_or_misplaced_is_refused() {
+fn truncated_extended_or_misplaced_footer_is_rejected() {
     let (bytes, end) = footer(&[b"", b"c", b"mm"]);
     for length in 0..bytes.len() {
         assert!(Footer::decode(Bytes::copy_from_slice(&bytes[..length]), end).is_err(), "{length}");
@@ -84,7 +84,7 @@ proptest! {
     }
 
     #[test]
-    fn a_separator_separates(a: Vec<u8>, b: Vec<u8>) {
+    fn separator_is_between_adjacent_keys(a: Vec<u8>, b: Vec<u8>) {
         prop_assume!(a != b);
         let (before, first) = if a < b { (&a, &b) } else { (&b, &a) };
         let between = separator(before, first);

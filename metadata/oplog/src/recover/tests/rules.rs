@@ -1,4 +1,4 @@
-//! One rule, one test: small finds made by hand.
+//! One test for each recovery rule, with hand-written scans.
 
 use std::collections::BTreeSet;
 
@@ -102,7 +102,7 @@ fn refusal(found: &[DriveFinding], setting: &Setting) -> Refusal {
 
 const SIX: [u64; 6] = [1, 2, 3, 4, 5, 6];
 
-/// Six drives; groups 1 and 2 on the first three, 2 not yet told to be acknowledged.
+/// Six drives, with groups 1 and 2 on the first three. Group 2 is not known to be acknowledged.
 fn six() -> (EpochRecord, Vec<DriveFinding>) {
     let epoch = root(10, 3, &SIX);
     let groups = [group(10, 1, 0), group(10, 2, 1)];
@@ -111,7 +111,7 @@ fn six() -> (EpochRecord, Vec<DriveFinding>) {
 }
 
 #[test]
-fn a_first_start_is_not_a_lost_log() {
+fn new_log_is_distinguished_from_lost_log() {
     let found: Vec<_> = SIX.iter().map(|&id| DriveFinding::empty(DriveId(id))).collect();
     let fresh = Setting { formed: false, ..setting() };
     let plan = start(&found, &fresh);
@@ -122,7 +122,7 @@ fn a_first_start_is_not_a_lost_log() {
 }
 
 #[test]
-fn a_formation_cut_short_begins_again() {
+fn interrupted_initialization_is_restarted() {
     let attempt = root(10, 3, &SIX);
     let mut found: Vec<_> = SIX.iter().map(|&id| DriveFinding::empty(DriveId(id))).collect();
     found[2] = drive(3, &[&attempt], &[]);
@@ -130,12 +130,12 @@ fn a_formation_cut_short_begins_again() {
     assert_eq!(plan.epoch.ancestors, [Ancestor::void(EpochId(10), false)]);
     assert!(
         matches!(refusal(&found, &setting()), Refusal::TooManyMissing { .. }),
-        "but not where it was told to be formed"
+        "an initialized log is not recreated"
     );
 }
 
 #[test]
-fn failing_drives_never_lower_the_copies() {
+fn failed_drives_do_not_reduce_copies() {
     let two = [DriveFinding::empty(DriveId(1)), DriveFinding::empty(DriveId(2))];
     let failing = |ids: &[u64]| Setting { formed: false, failing: drives(ids).into_iter().collect(), ..setting() };
     assert_eq!(refusal(&two, &failing(&[3])), Refusal::NotFormed { missing: drives(&[3]), missing_max: 2 });
@@ -146,7 +146,7 @@ fn failing_drives_never_lower_the_copies() {
 }
 
 #[test]
-fn few_drives_make_few_copies() {
+fn copies_are_capped_by_drive_count() {
     let one = [DriveFinding::empty(DriveId(4))];
     let fresh = Setting { formed: false, ..setting() };
     assert_eq!(start(&one, &fresh).epoch.quorum, quorum(99, 1, &[4]));
@@ -155,7 +155,7 @@ fn few_drives_make_few_copies() {
 }
 
 #[test]
-fn r_minus_one_drives_may_be_missing_and_no_more() {
+fn at_most_r_minus_one_drives_may_be_missing() {
     let (_, found) = six();
     for first in 0..6 {
         for second in first + 1..6 {
@@ -163,10 +163,10 @@ fn r_minus_one_drives_may_be_missing_and_no_more() {
                 (0..6).filter(|position| ![first, second].contains(position)).map(|p| found[p].clone()).collect();
             let plan = start(&present, &setting());
             assert_eq!(plan.kept.last, GroupNumber(2));
-            assert_eq!(plan.epoch.quorum.roster, drives(&SIX), "who is away stays in the roster");
+            assert_eq!(plan.epoch.quorum.roster, drives(&SIX), "unavailable drives stay in the drive set");
             let held = plan.kept.groups[1].holders.len();
             let copies = plan.copies.iter().filter(|copy| copy.name == name(10, 2)).count();
-            assert_eq!(held + copies, 3, "the tail lies on three drives again");
+            assert_eq!(held + copies, 3, "the tail is on three drives again");
         }
     }
     assert_eq!(
@@ -176,14 +176,14 @@ fn r_minus_one_drives_may_be_missing_and_no_more() {
 }
 
 #[test]
-fn a_gap_behind_the_durable_end_voids_what_follows() {
+fn gap_after_durable_end_voids_later_groups() {
     let (epoch, mut found) = six();
     found[0].groups.extend([group(10, 4, 1), group(10, 5, 1)]);
     let plan = start(&found, &setting());
     assert_eq!(plan.kept.last, GroupNumber(2));
     let next = &plan.epoch;
     assert!(next.counts(name(10, 2)) && !next.counts(name(10, 4)) && next.counts(name(99, 3)));
-    // The next start sees the abandoned tail again, and passes it over.
+    // The next recovery finds the discarded tail again and ignores it.
     let newer: Vec<_> = SIX
         .iter()
         .map(|&id| {
@@ -202,7 +202,7 @@ fn a_gap_behind_the_durable_end_voids_what_follows() {
 }
 
 #[test]
-fn a_hole_below_the_durable_end_refuses() {
+fn gap_before_durable_end_is_rejected() {
     let (_, mut found) = six();
     for finding in &mut found[..3] {
         finding.groups = vec![group(10, 1, 0), group(10, 3, 2)];
@@ -215,7 +215,7 @@ fn a_hole_below_the_durable_end_refuses() {
 }
 
 #[test]
-fn a_purged_beginning_is_no_hole() {
+fn purged_prefix_is_not_a_gap() {
     let (_, mut found) = six();
     let mut last = group(10, 9, 8);
     last.floor = GroupNumber(9);
@@ -223,7 +223,7 @@ fn a_purged_beginning_is_no_hole() {
     found[5].groups = vec![last];
     let plan = start(&found, &setting());
     assert_eq!((plan.kept.floor, plan.kept.last), (GroupNumber(9), GroupNumber(9)));
-    // A floor that is named behind a gap has not taken effect: nobody was told of that group.
+    // A floor recorded after a gap has no effect, because that group was never acknowledged.
     found[5].groups = vec![GroupFound { floor: GroupNumber(3), ..group(10, 9, 2) }];
     found[4].groups = vec![group(10, 1, 0), group(10, 2, 1)];
     let plan = start(&found, &setting());
@@ -231,7 +231,7 @@ fn a_purged_beginning_is_no_hole() {
 }
 
 #[test]
-fn a_damaged_copy_is_made_good_from_another_drive() {
+fn corrupt_copy_is_replaced_from_another_drive() {
     let (_, mut found) = six();
     found[0].groups.remove(0);
     found[0].damaged = vec![name(10, 1)];
@@ -239,7 +239,7 @@ fn a_damaged_copy_is_made_good_from_another_drive() {
     let copied: Vec<_> = plan.copies.iter().filter(|copy| copy.name == name(10, 1)).collect();
     assert_eq!(copied.len(), 1);
     assert!(!copied[0].from.contains(0));
-    // The only copy that is here: it may have been acknowledged on two others.
+    // The only available copy is corrupt, and the group may have been acknowledged with the two missing drives.
     for finding in &mut found[..3] {
         finding.groups.retain(|group| group.name != name(10, 2));
     }
@@ -247,56 +247,56 @@ fn a_damaged_copy_is_made_good_from_another_drive() {
     let refused = refusal(&found[2..], &setting());
     let damaged = Refusal::Damaged { name: name(10, 2), damaged: drives(&[3]), missing: drives(&[1, 2]) };
     assert_eq!(refused, damaged);
-    // With all drives here it was on one at most: nobody was told.
+    // With all drives present, it had only one copy and so was never acknowledged.
     assert_eq!(start(&found, &setting()).kept.last, GroupNumber(1));
 }
 
 #[test]
-fn a_drive_that_forgot_counts_as_missing() {
+fn drive_that_lost_data_counts_as_missing() {
     let (_, mut found) = six();
     found[0] = DriveFinding::empty(DriveId(1));
     found[1].incomplete = true;
     let plan = start(&found, &setting());
     let copied = plan.copies.iter().filter(|copy| copy.name == name(10, 1)).count();
-    assert_eq!(copied, 1, "groups lie on drives 2 and 3 alone: a third copy, also of what is long acknowledged");
+    assert_eq!(copied, 1, "an acknowledged group with only two copies gets a third");
     found[5].incomplete = true;
     assert!(matches!(refusal(&found, &setting()), Refusal::TooManyMissing { .. }));
 }
 
 #[test]
-fn too_few_drives_to_acknowledge_can_still_be_read() {
+fn log_without_write_quorum_is_read_only() {
     let epoch = root(10, 3, &[1, 2, 3]);
     let groups = [group(10, 1, 0), group(10, 2, 1)];
     let found = [drive(1, &[&epoch], &groups)];
     let reading = covered(&found, &setting());
     assert_eq!((reading.kept.last, reading.missing), (GroupNumber(2), drives(&[2, 3])));
-    // Declared lost by the log, with two fresh ones: still no three of the old ones.
+    // Two new drives do not help, because the old quorum still needs three.
     let with_fresh = [found[0].clone(), DriveFinding::empty(DriveId(7)), DriveFinding::empty(DriveId(8))];
     let replaced = Orders { replaced: [DriveId(2), DriveId(3)].into(), ..Orders::default() };
     covered(&with_fresh, &Setting { orders: replaced, ..setting() });
-    // An operator's word that they never come back.
+    // An operator declares the missing drives lost.
     let given_up = Orders { given_up: [DriveId(2), DriveId(3)].into(), ..Orders::default() };
     let plan = start(&with_fresh, &Setting { orders: given_up.clone(), ..setting() });
     assert_eq!(plan.epoch.quorum, quorum(99, 3, &[1, 7, 8]));
     assert_eq!(plan.epoch.witnesses, [quorum(10, 1, &[1])]);
     assert_eq!((plan.copies.len(), plan.epoch.forced), (4, true));
-    // Without fresh ones there are fewer registered drives, and so fewer copies.
+    // Without new drives, the number of copies drops to the number of registered drives.
     assert_eq!(start(&found, &Setting { orders: given_up, ..setting() }).epoch.quorum, quorum(99, 1, &[1]));
 }
 
 #[test]
-fn replaced_drives_leave_when_everything_is_copied() {
+fn replacing_drives_copies_all_groups() {
     let (_, found) = six();
     let present = [&found[2..], &[DriveFinding::empty(DriveId(7)), DriveFinding::empty(DriveId(8))]].concat();
     let orders = Orders { replaced: [DriveId(1), DriveId(2)].into(), ..Orders::default() };
     let plan = start(&present, &Setting { orders, ..setting() });
     assert_eq!(plan.epoch.quorum, quorum(99, 3, &[3, 4, 5, 6, 7, 8]));
-    assert_eq!(plan.copies.len(), 4, "groups 1 and 2 lie on drive 3 alone");
+    assert_eq!(plan.copies.len(), 4, "groups 1 and 2 are only on drive 3");
     assert_eq!(plan.epoch.witnesses, [quorum(10, 3, &SIX)]);
 }
 
 #[test]
-fn more_copies_take_effect_when_everything_lies_on_them() {
+fn raising_copies_copies_all_groups() {
     let (_, found) = six();
     let plan = start(&found, &Setting { copies_wanted: 4, ..setting() });
     assert_eq!((plan.epoch.quorum.copies, plan.copies.len()), (4, 2));
@@ -305,29 +305,29 @@ fn more_copies_take_effect_when_everything_lies_on_them() {
 }
 
 #[test]
-fn more_copies_wait_for_drives_that_are_away() {
+fn raising_copies_waits_for_unavailable_drives() {
     let epoch = root(10, 2, &[1, 2, 3]);
     let groups = [group(10, 1, 0), group(10, 2, 1)];
     let found = [drive(1, &[&epoch], &groups), drive(2, &[&epoch], &groups), drive(3, &[&epoch], &[])];
     let plan = start(&found[..2], &setting());
-    assert_eq!(plan.epoch.quorum, quorum(99, 2, &[1, 2, 3]), "it goes on as it was, and not for reading alone");
+    assert_eq!(plan.epoch.quorum, quorum(99, 2, &[1, 2, 3]), "the log stays writable with the old number of copies");
     assert_eq!(start(&found, &setting()).epoch.quorum, quorum(99, 3, &[1, 2, 3]));
 }
 
 #[test]
-fn an_attempt_without_groups_is_dropped() {
+fn epoch_without_groups_is_dropped() {
     let (epoch, mut found) = six();
     let attempt = child(11, &epoch, 1, &[1, 2, 3, 4, 5, 7]);
     found[4].epochs.push(attempt.clone());
     let plan = start(&found, &setting());
     assert_eq!((plan.base, plan.kept.last), (Some(EpochId(10)), GroupNumber(2)));
     assert!(plan.epoch.descends_from(EpochId(11)) && !plan.epoch.counts(name(11, 2)));
-    assert_eq!(plan.epoch.witnesses.len(), 1, "on one drive of six it cannot have begun");
-    // Where it may have begun, the next epoch is seen from its roster too.
+    assert_eq!(plan.epoch.witnesses.len(), 1, "an epoch on one of six drives cannot have begun");
+    // If it may have begun, the next epoch must also be written to its drive set.
     found[2].epochs.push(attempt.clone());
     let plan = start(&found[..5], &setting());
     assert_eq!(plan.epoch.witnesses, [quorum(10, 3, &SIX), quorum(11, 3, &[1, 2, 3, 4, 5, 7])]);
-    // On a roster that is not here nobody knows what happened.
+    // If too much of its drive set is missing, its outcome is unknown.
     let elsewhere = child(12, &epoch, 1, &[1, 2, 3, 21, 22, 23]);
     found[0].epochs.push(elsewhere.clone());
     found[1].epochs.push(elsewhere.clone());
@@ -336,14 +336,14 @@ fn an_attempt_without_groups_is_dropped() {
 }
 
 #[test]
-fn two_histories_are_refused_by_name() {
+fn divergent_histories_are_rejected() {
     let (epoch, mut found) = six();
     let one = child(11, &epoch, 2, &SIX);
     let other = child(12, &epoch, 2, &SIX);
     found[0].epochs.push(one.clone());
     found[0].groups.push(group(11, 3, 2));
     found[5].epochs.push(other);
-    // Without groups it is an attempt that lost against the one that began.
+    // Without groups, it is an attempt that lost to the proven epoch.
     assert_eq!(start(&found, &setting()).base, Some(EpochId(11)));
     found[5].groups.push(group(12, 3, 2));
     let epochs = vec![(EpochId(11), drives(&[1])), (EpochId(12), drives(&[6]))];
@@ -357,7 +357,7 @@ fn two_histories_are_refused_by_name() {
 }
 
 #[test]
-fn a_forced_rival_is_not_taken_for_the_winner() {
+fn forced_epoch_does_not_rule_out_rival() {
     let (epoch, mut found) = six();
     let forced = EpochRecord { forced: true, ..child(11, &epoch, 2, &[1, 2, 3]) };
     let rival = child(12, &epoch, 2, &[4, 5, 6, 7, 8, 9]);
@@ -371,19 +371,19 @@ fn a_forced_rival_is_not_taken_for_the_winner() {
 }
 
 #[test]
-fn foreign_and_unknown_groups_are_not_taken_over() {
+fn foreign_log_is_ignored_and_unknown_epoch_is_rejected() {
     let (_, mut found) = six();
     let foreign = EpochRecord { identity: LogIdentity { cluster: ClusterId(77), ..identity() }, ..root(50, 1, &[9]) };
     found.push(drive(9, &[&foreign], &[group(50, 1, 0)]));
     let plan = start(&found, &setting());
-    assert!(!plan.epoch.quorum.contains(DriveId(9)), "another node's log is left alone");
+    assert!(!plan.epoch.quorum.contains(DriveId(9)), "a drive with another log is not used");
     assert!(plan.copies.iter().all(|copy| copy.to != 6));
     found[3].groups.push(group(77, 5, 4));
     assert_eq!(refusal(&found, &setting()), Refusal::UnknownEpoch { epoch: EpochId(77), drives: drives(&[4]) });
 }
 
 #[test]
-fn differing_bytes_under_one_name_are_refused() {
+fn conflicting_copies_are_rejected() {
     let (epoch, mut found) = six();
     found[1].groups[0].digest = GroupDigest([99; 16]);
     assert!(matches!(refusal(&found, &setting()), Refusal::Conflict { .. }));

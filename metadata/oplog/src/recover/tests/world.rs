@@ -1,4 +1,4 @@
-//! Simulated drives and a process that starts on some of them, writes, and dies.
+//! A model of drives and of a process that recovers from some of them, writes and crashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ pub(super) fn identity() -> LogIdentity {
     LogIdentity { cluster: ClusterId(1), node: NodeId(2), voter: VoterId(3) }
 }
 
-/// splitmix64: small, and the same everywhere.
+/// splitmix64, which is small and identical on all platforms.
 struct Random(u64);
 
 impl Random {
@@ -44,29 +44,26 @@ impl Random {
     }
 }
 
-/// What became of a change of the roster.
+/// The outcome of a reconfiguration.
 enum Changed {
-    /// The process died in the middle of it.
     Died,
-    /// The log goes on as before.
     Not,
-    /// It goes on in another epoch, with this group.
+    /// A new epoch began with this group.
     To(GroupNumber),
 }
 
 pub(super) struct World {
     random: Random,
     drives: BTreeMap<DriveId, DriveFinding>,
-    /// Drives whose content is gone for ever, and that the log has declared lost.
+    /// Drives that are permanently gone and that the log has declared lost.
     lost: BTreeSet<DriveId>,
-    /// Drives that lost something since the last start that went through with them: at most r - 1 of them, or all bets
-    /// are off.
+    /// Drives that lost data since their last successful recovery. The guarantees hold for at most r - 1 of them.
     unhealed: BTreeSet<DriveId>,
     next_drive: u64,
     next_epoch: u64,
     copies: u8,
     formed: bool,
-    /// What was told to be durable: number to (name, digest).
+    /// The acknowledged groups.
     truth: BTreeMap<GroupNumber, (GroupName, GroupDigest)>,
     floor: GroupNumber,
     starts: u64,
@@ -103,7 +100,7 @@ impl World {
         format!("{:?} {:?} {:?}", self.drives, self.truth, self.lost)
     }
 
-    /// Something befalls a drive, or a process lives and dies on some of them.
+    /// Injects a drive fault, or runs a process until it crashes.
     pub fn step(&mut self) {
         match self.random.below(12) {
             0 => self.lose_a_drive(),
@@ -115,7 +112,7 @@ impl World {
                 self.random.shuffle(&mut present);
                 let away = self.random.below(present.len() + 1);
                 present.truncate((present.len() - away).max(1));
-                // A log is formed with every drive that it is given; nothing else tells two formations apart.
+                // Initialization requires all drives, since disjoint initializations could not detect each other.
                 if !self.formed || self.random.one_in(3) {
                     present = self.drives.keys().copied().collect();
                 }
@@ -124,7 +121,7 @@ impl World {
         }
     }
 
-    /// With everything here that is not lost for ever, a start goes through.
+    /// Asserts that recovery succeeds with all surviving drives.
     pub fn must_start_with_every_drive(&mut self) {
         let present: Vec<DriveId> = self.drives.keys().copied().collect();
         match self.decide(&present) {
@@ -134,14 +131,14 @@ impl World {
                 let living = covered.short_of.count(|drive| self.drives.contains_key(&drive));
                 assert!(living < covered.short_of.copies_len(), "{covered:?}");
             }
-            Decision::Refuse(refusal) => panic!("all drives are here, and yet: {refusal}\n{:?}", self.drives),
+            Decision::Refuse(refusal) => panic!("rejected although all drives are present: {refusal}\n{:?}", self.drives),
         }
     }
 
     fn may_hurt(&self, drive: DriveId) -> bool {
         let mut hurt = self.unhealed.clone();
         hurt.insert(drive);
-        // Before it was formed nothing is promised; afterwards one less than the copies of the weakest quorum there was.
+        // After initialization, tolerate one fewer fault than the smallest number of copies in any epoch.
         let copies = self.drives.values().flat_map(|d| &d.epochs).map(|epoch| epoch.quorum.copies).min();
         self.formed && hurt.len() < usize::from(copies.unwrap_or(1))
     }
@@ -212,17 +209,17 @@ impl World {
             orders,
         };
         let decision = decide(&found, &setting);
-        assert_eq!(decision, decide(&found, &setting), "the same finds, the same decision");
+        assert_eq!(decision, decide(&found, &setting), "the decision is deterministic");
         decision
     }
 
-    /// What is kept holds everything that was told to be durable, unchanged, and nothing of an abandoned tail in between.
+    /// Asserts that every acknowledged group is kept unchanged and that no discarded group is mixed in.
     fn check(&self, kept: &Kept, present: &[DriveId]) {
         assert!(kept.floor <= self.floor.max(kept.last.next()), "a floor that was never acknowledged took effect");
         for (&number, &(name, digest)) in self.truth.range(kept.floor..) {
             let group = kept.groups.get((number.0 - kept.floor.0) as usize);
             let group = group.unwrap_or_else(|| panic!("{name} was acknowledged and is not among {kept:?}"));
-            assert_eq!(group.name, name, "another history");
+            assert_eq!(group.name, name, "a group from a different history was kept");
             for holder in group.holders.iter() {
                 let found = self.drives[&present[holder]].groups.iter().find(|found| found.name == name).unwrap();
                 assert_eq!(found.digest, digest, "{name}");
@@ -230,7 +227,7 @@ impl World {
         }
         for (group, number) in kept.groups.iter().zip(kept.floor.0..) {
             assert_eq!(group.name.number.0, number, "no gap");
-            assert!(!group.holders.is_empty(), "it can be read somewhere");
+            assert!(!group.holders.is_empty(), "the group has an intact copy");
         }
     }
 
@@ -255,7 +252,7 @@ impl World {
         }
     }
 
-    /// Carries the plan out, and may die at any step.
+    /// Executes the plan, and may crash at any step.
     fn start(&mut self, present: &[DriveId], plan: &StartPlan) -> Option<()> {
         for copy in &plan.copies {
             if self.random.one_in(60) {
@@ -279,7 +276,7 @@ impl World {
             if position >= die_after {
                 return None;
             }
-            // A drive may fail while it is asked: enough is enough.
+            // The remaining drives may fail once the quorums are reached.
             let enough =
                 plan.epoch.witnesses.iter().chain([&plan.epoch.quorum]).all(|q| q.holds(|d| took.contains(&d)));
             if enough && lazy && position >= plan.joining.len() {
@@ -290,10 +287,10 @@ impl World {
         }
         let all = plan.epoch.witnesses.iter().chain([&plan.epoch.quorum]);
         for quorum in all {
-            assert!(quorum.holds(|drive| took.contains(&drive)), "a plan can be carried out");
+            assert!(quorum.holds(|drive| took.contains(&drive)), "the plan is feasible");
         }
         self.first_group(&took, &plan.epoch)?;
-        // Everything kept is durable from here on, and on enough drives again.
+        // All kept groups are now durable and fully replicated.
         for group in &plan.kept.groups {
             let holder = present[group.holders.iter().next().unwrap()];
             let found = self.drives[&holder].groups.iter().find(|found| found.name == group.name).unwrap();
@@ -302,7 +299,7 @@ impl World {
         self.truth = self.truth.split_off(&plan.kept.floor);
         self.floor = self.floor.max(plan.kept.floor);
         self.formed = true;
-        // Whoever was hurt and here was copied anew; whoever is lost is out of the roster.
+        // Damaged drives that were present have been repaired, and lost drives have left the drive set.
         let healed = |drive: &DriveId| present.contains(drive) || !plan.epoch.quorum.contains(*drive);
         self.unhealed.retain(|drive| !healed(drive));
         for drive in present {
@@ -313,7 +310,7 @@ impl World {
         Some(())
     }
 
-    /// The empty group that proves the epoch. Only with it the start has gone through.
+    /// Writes the empty group that proves the epoch and completes recovery.
     fn first_group(&mut self, ready: &BTreeSet<DriveId>, epoch: &EpochRecord) -> Option<()> {
         let dies = self.random.one_in(5);
         let name = GroupName { epoch: epoch.id, number: epoch.kept.next() };
@@ -335,7 +332,7 @@ impl World {
         Some(())
     }
 
-    /// Writes groups, a few of them at once, and dies.
+    /// Writes groups, several at a time, and then crashes.
     fn write(&mut self, present: &[DriveId], epoch: &EpochRecord) {
         let mut epoch = epoch.clone();
         let mut given_up = Vec::new();
@@ -349,7 +346,7 @@ impl World {
         let mut floor = epoch.floor;
         for _ in 0..self.random.below(8) {
             if self.random.one_in(4) {
-                // Another roster while it runs: nothing is under way then.
+                // Reconfigure while no group is in flight.
                 let still = (acknowledged, floor);
                 match self.change(&mut ready, &mut epoch, &mut given_up, still) {
                     Changed::Died => return,
@@ -394,7 +391,7 @@ impl World {
         }
     }
 
-    /// A drive is declared lost, or one joins, or both, while the log runs; what that does to the drives may end anywhere.
+    /// Removes a drive, adds one or both while the log runs, and may crash at any step.
     fn change(
         &mut self,
         ready: &mut Vec<DriveId>,
@@ -406,7 +403,7 @@ impl World {
         if self.random.one_in(2) {
             let roster = &epoch.quorum.roster;
             let drive = roster[self.random.below(roster.len())];
-            // One that is away for good, or fails. It is still there, and may turn up at a start with what it holds.
+            // The drive is declared lost but still exists, and may reappear with its old contents.
             let others = self.drives.keys().filter(|other| **other != drive && !leaving.contains(other)).count();
             if (!ready.contains(&drive) || ready.len() > epoch.quorum.copies_len())
                 && others > epoch.quorum.copies_len()
@@ -463,7 +460,7 @@ impl World {
             let all_joined = took.len() >= joining.len();
             match self.random.below(14) {
                 0 => return Changed::Died,
-                // It fails, or does not answer in time: the log goes on as it was.
+                // The drive fails or times out, so the epoch is abandoned.
                 1 if !enough => {
                     given_up.push(next);
                     return Changed::Not;
@@ -480,12 +477,12 @@ impl World {
         if self.first_group(&took, epoch).is_none() {
             return Changed::Died;
         }
-        // What was hurt and is in no roster any more hurts nobody.
+        // A damaged drive outside the drive set no longer matters.
         self.unhealed.retain(|drive| epoch.quorum.contains(*drive));
         Changed::To(kept.next())
     }
 
-    /// Copies what was acknowledged until each group lies on enough of some drives.
+    /// Copies acknowledged groups until each is on `copies` of `members`.
     fn copy_to(
         &mut self,
         members: &BTreeSet<DriveId>,
@@ -498,7 +495,7 @@ impl World {
                 let groups = finding.groups.iter().filter(|group| epoch.counts(group.name));
                 groups.copied().find(|group| group.name.number.0 == number)
             };
-            let group = self.drives.values().find_map(holds).expect("what was acknowledged lies somewhere");
+            let group = self.drives.values().find_map(holds).expect("an acknowledged group has a copy");
             let (mut holders, mut others): (Vec<DriveId>, Vec<DriveId>) =
                 members.iter().partition(|drive| holds(&self.drives[drive]).is_some());
             self.random.shuffle(&mut others);
@@ -511,7 +508,7 @@ impl World {
         }
     }
 
-    /// Whole segments go, so here and there something below the floor stays. The newest epoch's record never goes.
+    /// Only whole segments are removed, so some purged groups remain. The newest epoch record is never removed.
     fn purge(&mut self, ready: &[DriveId], epoch: &EpochRecord, floor: GroupNumber) {
         for drive in ready {
             let mut keep = DriveSet::EMPTY;

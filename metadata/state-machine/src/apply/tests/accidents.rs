@@ -1,4 +1,4 @@
-//! One test for each accident that the rules exist to prevent.
+//! One test for each race or failure that the safety rules prevent.
 
 use cairn_core::ChunkName;
 
@@ -11,7 +11,7 @@ use crate::rows::stripe::{StripeLiveRow, StripeRow};
 use DriveState::{Active, Draining, Lost, Removed};
 
 #[test]
-fn a_write_that_lands_while_its_drive_is_drained_is_placed_anew() {
+fn write_to_draining_drive_is_rejected_and_can_be_retried() {
     let (mut lab, bucket) = Lab::formed();
     assert_eq!(lab.set_state(1, Active, Draining), Outcome::Done);
     let stripe = StripeId(lab.write(GATE));
@@ -21,8 +21,8 @@ fn a_write_that_lands_while_its_drive_is_drained_is_placed_anew() {
     assert_eq!(refusal(&outcomes[1]), Some(&Refusal::Depends));
     assert_eq!(refusal(&outcomes[2]), Some(&Refusal::Depends));
     let (kept, slot) = (before.0.len(), 1);
-    assert_eq!(lab.rows.0.len(), kept + slot, "nothing but the answer was kept");
-    // The same stripe with that position elsewhere is taken.
+    assert_eq!(lab.rows.0.len(), kept + slot, "only the deduplication slot was added");
+    // The same stripe is accepted with that position on another drive.
     let write = lab.write(GATE);
     let mut again = packed(stripe, vec![put_in(bucket, "a", stripe, 0)]);
     let Operation::MakeStripe { positions, .. } = &mut again[0] else { unreachable!() };
@@ -33,7 +33,7 @@ fn a_write_that_lands_while_its_drive_is_drained_is_placed_anew() {
 }
 
 #[test]
-fn one_stripe_placed_anew_costs_the_proposal_none_of_the_others() {
+fn rejected_stripe_leaves_other_stripes_retryable() {
     let (mut lab, bucket) = Lab::formed();
     lab.set_state(5, Active, Lost);
     let (first, second) = (StripeId(lab.write(GATE)), StripeId(lab.write(GATE)));
@@ -52,12 +52,12 @@ fn one_stripe_placed_anew_costs_the_proposal_none_of_the_others() {
 }
 
 #[test]
-fn a_dead_session_commits_nothing() {
+fn ended_session_cannot_commit() {
     let (mut lab, bucket) = Lab::formed();
     let stripe = StripeId(lab.write(GATE));
     let renewed = lab.get::<crate::rows::session::SessionRow>(&GATE).unwrap().renewed;
     assert_eq!(lab.alone(Operation::EndSession { id: GATE, last_renewal: Some(renewed) }), Outcome::Done);
-    // By its own request, and by another session's that carries its writes.
+    // Neither in its own request nor through another session.
     for session in [GATE, REPAIR] {
         let outcomes = lab.propose(session, packed(stripe, vec![put_in(bucket, "a", stripe, 0)]));
         assert_eq!(refusal(&outcomes[0]), Some(&Refusal::SessionEnded));
@@ -67,7 +67,7 @@ fn a_dead_session_commits_nothing() {
 }
 
 #[test]
-fn a_position_written_by_a_dead_session_is_refused_with_the_stripe() {
+fn stripe_with_position_from_ended_session_is_rejected() {
     let (mut lab, bucket) = Lab::formed();
     let (stripe, ghost) = (StripeId(lab.write(GATE)), WriteId { session: SessionId(99), counter: 1 });
     let mut operations = packed(stripe, vec![put_in(bucket, "a", stripe, 0)]);
@@ -77,15 +77,14 @@ fn a_position_written_by_a_dead_session_is_refused_with_the_stripe() {
 }
 
 #[test]
-fn an_orphan_is_condemned_only_when_nobody_can_commit_it_any_more() {
+fn orphan_is_condemned_only_when_uncommittable() {
     let (mut lab, bucket) = Lab::formed();
     let stripe = StripeId(lab.write(GATE));
     let chunk = ChunkName { stripe, position: 0, write: stripe.0 };
     let condemn = Operation::Condemn { chunk, drive: DriveId(0) };
     let outcome = lab.one(REPAIR, condemn.clone());
-    assert!(matches!(refusal(&outcome), Some(Refusal::NotDue { .. })), "its write may be under way");
-    // The session says that it has given up everything up to here: from now on one of the two is refused, and it is
-    // the commit.
+    assert!(matches!(refusal(&outcome), Some(Refusal::NotDue { .. })), "the write may still be in flight");
+    // Once the write watermark passes the write, it can be condemned and can no longer be committed.
     lab.renew(GATE, stripe.0.counter + 1);
     assert_eq!(lab.one(REPAIR, condemn), Outcome::Done);
     let outcomes = lab.propose(GATE, packed(stripe, vec![put_in(bucket, "a", stripe, 0)]));
@@ -95,21 +94,21 @@ fn an_orphan_is_condemned_only_when_nobody_can_commit_it_any_more() {
 }
 
 #[test]
-fn a_chunk_that_a_stripe_names_is_never_condemned() {
+fn referenced_chunk_is_never_condemned() {
     let (mut lab, bucket) = Lab::formed();
     let (stripe, _) = lab.put(bucket, "a");
     lab.renew(GATE, 1000);
     let chunk = ChunkName { stripe, position: 0, write: stripe.0 };
     let condemn = |chunk| Operation::Condemn { chunk, drive: DriveId(0) };
     assert_eq!(refusal(&lab.one(REPAIR, condemn(chunk))), Some(&Refusal::Changed));
-    // Another attempt at the same position is an orphan beside it (invariant 5).
+    // Another write of the same position is an orphan (invariant 5).
     let other = ChunkName { write: WriteId { counter: 999, ..stripe.0 }, ..chunk };
     assert_eq!(lab.one(REPAIR, condemn(other)), Outcome::Done);
     assert_eq!(lab.garbage(), [GarbageKey { index: lab.index, chunk: other }]);
 }
 
 #[test]
-fn two_daemons_move_one_position_and_one_of_them_wins() {
+fn only_one_concurrent_position_move_succeeds() {
     let (mut lab, bucket) = Lab::formed();
     let (stripe, _) = lab.put(bucket, "a");
     let from = PlacedChunk { drive: DriveId(0), write: stripe.0 };
@@ -126,7 +125,7 @@ fn two_daemons_move_one_position_and_one_of_them_wins() {
     let old = ChunkName { stripe, position: 0, write: stripe.0 };
     assert_eq!(lab.garbage(), [GarbageKey { index: moved_at, chunk: old }]);
     assert_eq!((lab.ledger(0).chunks, lab.ledger(4).chunks, lab.ledger(5).chunks), (0, 1, 0));
-    // What the loser cleans up is its own attempt, never the winner's.
+    // Only the loser's chunk can be condemned.
     lab.renew(REPAIR, 1000);
     let chunk = |write| ChunkName { stripe, position: 0, write };
     let condemn = |write| Operation::Condemn { chunk: chunk(write), drive: DriveId(5) };
@@ -135,7 +134,7 @@ fn two_daemons_move_one_position_and_one_of_them_wins() {
 }
 
 #[test]
-fn a_move_is_judged_like_a_write() {
+fn position_move_is_validated_like_a_write() {
     let (mut lab, bucket) = Lab::formed();
     let (stripe, _) = lab.put(bucket, "a");
     let from = PlacedChunk { drive: DriveId(0), write: stripe.0 };
@@ -145,9 +144,9 @@ fn a_move_is_judged_like_a_write() {
     let target = to(&mut lab, 4);
     assert_eq!(refusal(&lab.one(REPAIR, move_to(target))), Some(&Refusal::PlaceAnew { positions: vec![0] }));
     let target = to(&mut lab, 1);
-    assert!(is_malformed(&lab.one(REPAIR, move_to(target))), "another position lies there");
+    assert!(is_malformed(&lab.one(REPAIR, move_to(target))), "the drive holds another position");
     let target = PlacedChunk { drive: DriveId(5), write: stripe.0 };
-    assert!(is_malformed(&lab.one(REPAIR, move_to(target))), "a new attempt has a new name");
+    assert!(is_malformed(&lab.one(REPAIR, move_to(target))), "a move needs a new write id");
     let stale = to(&mut lab, 5);
     lab.renew(REPAIR, 1000);
     assert_eq!(refusal(&lab.one(REPAIR, move_to(stale))), Some(&Refusal::StaleWrite));
@@ -156,7 +155,7 @@ fn a_move_is_judged_like_a_write() {
 }
 
 #[test]
-fn a_stripe_whose_puts_are_all_refused_leaves_garbage_and_nothing_else() {
+fn stripe_with_only_rejected_puts_becomes_garbage() {
     let (mut lab, bucket) = Lab::formed();
     lab.put(bucket, "a");
     let stripe = StripeId(lab.write(GATE));
@@ -172,7 +171,7 @@ fn a_stripe_whose_puts_are_all_refused_leaves_garbage_and_nothing_else() {
 }
 
 #[test]
-fn a_stripe_that_died_young_is_not_committed_again_from_its_garbage() {
+fn dropped_stripe_cannot_be_committed_again() {
     let (mut lab, bucket) = Lab::formed();
     let (stripe, _) = lab.put(bucket, "a");
     lab.one(GATE, delete(bucket, "a"));
@@ -180,14 +179,14 @@ fn a_stripe_that_died_young_is_not_committed_again_from_its_garbage() {
     let again = packed(stripe, vec![put_in(bucket, "a", stripe, 0)]);
     assert_eq!(refusal(&lab.propose(GATE, again.clone())[0]), Some(&Refusal::StaleWrite));
     assert!(lab.get::<SpentWriteRow>(&stripe.0).is_some());
-    // Once the session's mark has passed the write, the mark alone refuses it, and the row is not needed any more.
+    // Once the write watermark passes the write, the spent-write row is unnecessary.
     lab.renew(GATE, stripe.0.counter + 1);
     assert!(lab.get::<SpentWriteRow>(&stripe.0).is_none());
     assert_eq!(refusal(&lab.propose(GATE, again)[0]), Some(&Refusal::StaleWrite));
 }
 
 #[test]
-fn garbage_is_collected_only_when_it_is_due() {
+fn garbage_is_collected_only_when_due() {
     let (mut lab, bucket) = Lab::formed();
     lab.put(bucket, "a");
     lab.one(GATE, delete(bucket, "a"));
@@ -198,21 +197,21 @@ fn garbage_is_collected_only_when_it_is_due() {
     assert_eq!(refusal(&lab.one(REPAIR, collect.clone())), Some(&not_due), "sessions may still read");
     let renew = |id| Operation::RenewSession { id, commits_from: 0, reads_from: at };
     lab.one(GATE, renew(GATE));
-    assert_eq!(refusal(&lab.one(REPAIR, collect.clone())), Some(&not_due), "one of them still may");
+    assert_eq!(refusal(&lab.one(REPAIR, collect.clone())), Some(&not_due), "one session may still read");
     lab.one(REPAIR, renew(REPAIR));
-    assert_eq!(refusal(&lab.one(REPAIR, collect.clone())), Some(&not_due), "no run has it");
+    assert_eq!(refusal(&lab.one(REPAIR, collect.clone())), Some(&not_due), "there is no checkpoint");
     lab.alone(Operation::ReportRun { voter: VOTER, index: LogIndex(at.0 - 1) });
-    assert_eq!(refusal(&lab.one(REPAIR, collect.clone())), Some(&not_due), "the run is too old");
+    assert_eq!(refusal(&lab.one(REPAIR, collect.clone())), Some(&not_due), "the checkpoint is too old");
     lab.alone(Operation::ReportRun { voter: VOTER, index: at });
     assert_eq!(due_until(&lab.rows).unwrap(), LogIndex(at.0 + 1));
     assert_eq!(lab.one(REPAIR, collect.clone()), Outcome::Done);
     assert!(lab.garbage().is_empty());
     assert_eq!(lab.ledger(0), DriveLedgerRow::default());
-    assert_eq!(lab.one(REPAIR, collect), Outcome::Done, "a second collector finds nothing left to do");
+    assert_eq!(lab.one(REPAIR, collect), Outcome::Done, "collection is idempotent");
 }
 
 #[test]
-fn one_row_that_is_not_due_keeps_all_of_its_operation() {
+fn one_row_not_due_rejects_whole_collection() {
     let (mut lab, bucket) = Lab::formed();
     lab.put(bucket, "a");
     lab.one(GATE, delete(bucket, "a"));
@@ -227,7 +226,7 @@ fn one_row_that_is_not_due_keeps_all_of_its_operation() {
 }
 
 #[test]
-fn what_lay_on_a_lost_drive_is_collected_and_the_drive_removed_when_it_holds_nothing() {
+fn lost_drive_is_removable_once_empty() {
     let (mut lab, bucket) = Lab::formed();
     let (stripe, _) = lab.put(bucket, "a");
     lab.set_state(0, Active, Lost);
@@ -243,7 +242,7 @@ fn what_lay_on_a_lost_drive_is_collected_and_the_drive_removed_when_it_holds_not
 }
 
 #[test]
-fn a_rewrite_moves_what_is_still_there_and_frees_the_old_stripe() {
+fn rewrite_moves_live_extents_and_drops_old_stripe() {
     let (mut lab, bucket) = Lab::formed();
     let (old, extent) = lab.put(bucket, "a");
     let (gone, dead) = lab.put(bucket, "b");
@@ -254,9 +253,9 @@ fn a_rewrite_moves_what_is_still_there_and_frees_the_old_stripe() {
     assert_eq!((&outcomes[1], refusal(&outcomes[2])), (&Outcome::Done, Some(&Refusal::Changed)));
     let row = lab.get::<ExtentRow>(&extent).unwrap();
     assert_eq!(row.place, ExtentPlace::Stripe { stripe: full, offset: 0 });
-    assert!(lab.get::<StripeRow>(&old).is_none(), "its last extent has left");
+    assert!(lab.get::<StripeRow>(&old).is_none(), "its last extent has moved");
     assert_eq!(lab.get::<StripeLiveRow>(&full).unwrap(), StripeLiveRow { extents: 1, bytes: 100 });
-    // A rewrite of what is elsewhere by now changes nothing.
+    // Rewriting an extent that has already moved changes nothing.
     let late = StripeId(lab.write(REPAIR));
     let again = Operation::MoveExtent { extent, from: Some(old), stripe: late, offset: 0 };
     let outcomes = lab.propose(REPAIR, packed(late, vec![again]));
@@ -265,7 +264,7 @@ fn a_rewrite_moves_what_is_still_there_and_frees_the_old_stripe() {
 }
 
 #[test]
-fn bytes_in_a_row_move_into_a_stripe() {
+fn inline_extent_moves_into_stripe() {
     let (mut lab, bucket) = Lab::formed();
     let extent = ExtentId { write: lab.write(GATE), ordinal: 0 };
     let here = NewExtent { id: extent, length: 3, place: NewPlace::Here(vec![1, 2, 3].into()) };
@@ -281,7 +280,7 @@ fn bytes_in_a_row_move_into_a_stripe() {
 }
 
 #[test]
-fn a_long_object_comes_and_goes_in_steps() {
+fn large_object_is_built_and_retired_in_steps() {
     let (mut lab, bucket) = Lab::formed();
     let manifest = ManifestId(lab.write(GATE));
     for pages in 0..3 {
@@ -291,7 +290,7 @@ fn a_long_object_comes_and_goes_in_steps() {
         assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Done), "{outcomes:?}");
     }
     let put = |size| put_with(bucket, "long", size, NewContent::Manifest(manifest), Conditions::default());
-    assert!(is_malformed(&lab.one(GATE, put(1))), "not the size of the pages");
+    assert!(is_malformed(&lab.one(GATE, put(1))), "the size does not match the pages");
     assert!(matches!(lab.one(GATE, put(3 * 6400)), Outcome::Put { .. }));
     assert_eq!(lab.get::<ManifestRow>(&manifest).unwrap().state, ManifestState::Referenced(1));
     // A copy shares it; the first delete leaves it, the second retires it.
@@ -311,19 +310,19 @@ fn a_long_object_comes_and_goes_in_steps() {
         assert_eq!(lab.one(REPAIR, Operation::RetirePage { manifest, page }), Outcome::Done);
         assert_eq!(lab.garbage().len(), 3 * (page as usize + 1));
         let again = lab.one(REPAIR, Operation::RetirePage { manifest, page });
-        assert!(refusal(&again).is_some(), "each page goes once");
+        assert!(refusal(&again).is_some(), "each page is retired once");
     }
     assert!(lab.get::<ManifestRow>(&manifest).is_none());
     assert!(lab.get::<RetirementRow>(&manifest).is_none());
 }
 
 #[test]
-fn what_a_dead_session_left_half_written_is_given_up() {
+fn pending_manifest_of_ended_session_can_be_abandoned() {
     let (mut lab, _) = Lab::formed();
     let (manifest, stripe) = (ManifestId(lab.write(GATE)), StripeId(lab.write(GATE)));
     lab.propose(GATE, packed(stripe, vec![page(manifest, 0, vec![in_stripe(stripe, 0)])]));
     let abandon = Operation::AbandonManifest { manifest, session: REPAIR };
-    assert_eq!(refusal(&lab.one(REPAIR, abandon.clone())), Some(&Refusal::Changed), "its session lives");
+    assert_eq!(refusal(&lab.one(REPAIR, abandon.clone())), Some(&Refusal::Changed), "its session is alive");
     assert_eq!(lab.one(GATE, Operation::EndSession { id: GATE, last_renewal: None }), Outcome::Done);
     assert_eq!(lab.one(REPAIR, abandon), Outcome::Done);
     assert_eq!(lab.one(REPAIR, Operation::RetirePage { manifest, page: 0 }), Outcome::Done);
@@ -332,7 +331,7 @@ fn what_a_dead_session_left_half_written_is_given_up() {
 }
 
 #[test]
-fn what_builds_on_a_refused_page_is_refused() {
+fn rejected_page_rejects_dependent_operations() {
     let (mut lab, bucket) = Lab::formed();
     lab.set_state(0, Active, Draining);
     let (manifest, stripe) = (ManifestId(lab.write(GATE)), StripeId(lab.write(GATE)));
@@ -342,7 +341,7 @@ fn what_builds_on_a_refused_page_is_refused() {
 }
 
 #[test]
-fn a_stripe_without_its_end_is_refused_and_so_is_a_stripe_made_twice() {
+fn unfinalized_or_duplicate_stripe_is_rejected() {
     let (mut lab, bucket) = Lab::formed();
     let stripe = StripeId(lab.write(GATE));
     let outcomes = lab.propose(GATE, vec![make(stripe), put_in(bucket, "a", stripe, 0)]);
@@ -351,17 +350,17 @@ fn a_stripe_without_its_end_is_refused_and_so_is_a_stripe_made_twice() {
     let settle = Operation::SettleStripe { id: stripe };
     let outcomes =
         lab.propose(GATE, vec![make(stripe), make(stripe), put_in(bucket, "a", stripe, 0), settle.clone(), settle]);
-    assert!(is_malformed(&outcomes[1]), "the first one stands");
-    assert!(is_malformed(&outcomes[4]), "it is settled");
+    assert!(is_malformed(&outcomes[1]), "duplicate CreateStripe");
+    assert!(is_malformed(&outcomes[4]), "already finalized");
     assert_eq!((&outcomes[0], &outcomes[3]), (&Outcome::Done, &Outcome::Done));
     assert_eq!(lab.ledger(0).chunks, 1);
     let settled = packed(stripe, vec![put_in(bucket, "a", stripe, 0)]);
-    assert!(is_malformed(&lab.propose(GATE, settled)[0]), "it exists");
-    assert!(is_malformed(&lab.one(GATE, put_in(bucket, "b", stripe, 1))), "it is settled");
+    assert!(is_malformed(&lab.propose(GATE, settled)[0]), "already exists");
+    assert!(is_malformed(&lab.one(GATE, put_in(bucket, "b", stripe, 1))), "already finalized");
 }
 
 #[test]
-fn an_extent_dies_inside_its_own_proposal_and_the_stripe_lives_with_the_next() {
+fn stripe_survives_overwrite_within_its_proposal() {
     let (mut lab, bucket) = Lab::formed();
     let stripe = StripeId(lab.write(GATE));
     let twice = vec![put_in(bucket, "a", stripe, 0), put_in(bucket, "a", stripe, 1)];
@@ -372,7 +371,7 @@ fn an_extent_dies_inside_its_own_proposal_and_the_stripe_lives_with_the_next() {
 }
 
 #[test]
-fn a_stripe_waits_for_its_end_even_when_nothing_lives_in_it_for_a_moment() {
+fn open_stripe_survives_without_live_extents() {
     let (mut lab, bucket) = Lab::formed();
     let stripe = StripeId(lab.write(GATE));
     let between = vec![put_in(bucket, "a", stripe, 0), delete(bucket, "a"), put_in(bucket, "b", stripe, 1)];
@@ -382,7 +381,7 @@ fn a_stripe_waits_for_its_end_even_when_nothing_lives_in_it_for_a_moment() {
 }
 
 #[test]
-fn a_drive_that_was_wrongly_declared_lost_comes_back_with_what_it_holds() {
+fn lost_drive_returns_with_remaining_chunks() {
     let (mut lab, bucket) = Lab::formed();
     let (stripe, _) = lab.put(bucket, "a");
     for drive in [0, 1] {
@@ -395,6 +394,6 @@ fn a_drive_that_was_wrongly_declared_lost_comes_back_with_what_it_holds() {
         assert_eq!(lab.set_state(drive, Lost, Active), Outcome::Done);
     }
     let row = lab.get::<StripeRow>(&stripe).unwrap();
-    assert_eq!((row.positions[0], row.positions[1].drive), (to, DriveId(1)), "what was rebuilt stays where it is");
+    assert_eq!((row.positions[0], row.positions[1].drive), (to, DriveId(1)), "rebuilt chunks stay on their new drive");
     assert_eq!((lab.ledger(0).chunks, lab.ledger(0).garbage_chunks, lab.ledger(1).chunks), (0, 1, 1));
 }

@@ -1,4 +1,4 @@
-//! While a node is full, operations that add rows are refused and deletes go on.
+//! While a node is full, operations that add rows are rejected and deletes continue.
 
 use cairn_core::NodeId;
 
@@ -17,7 +17,7 @@ fn join_full(lab: &mut Lab) -> u64 {
 }
 
 #[test]
-fn additions_are_refused_while_a_node_is_full() {
+fn additions_are_rejected_while_a_node_is_full() {
     let (mut lab, bucket) = Lab::formed();
     lab.put(bucket, "a");
     let upload = lab.upload(bucket, "b");
@@ -37,7 +37,7 @@ fn additions_are_refused_while_a_node_is_full() {
     }
     let stripe = StripeId(lab.write(GATE));
     lab.propose(GATE, packed(stripe, vec![put_in(bucket, "d", stripe, 0)]));
-    assert_eq!(lab.garbage().len(), 3, "the chunks of a refused object are garbage");
+    assert_eq!(lab.garbage().len(), 3, "the chunks of a rejected object are garbage");
     for operation in [tag(None), abort(bucket, "b", upload)] {
         assert_eq!(refusal(&lab.one(GATE, operation)), None);
     }

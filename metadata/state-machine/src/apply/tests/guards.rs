@@ -81,7 +81,7 @@ fn object_guard_compares_existence_and_the_attributes_that_were_read() {
 }
 
 #[test]
-fn stripes_behind_a_refused_first_stripe_can_be_committed_later() {
+fn stripes_after_rejected_first_stripe_can_be_committed_later() {
     let (mut lab, bucket) = Lab::formed();
     let stale = Guard { access_key: Some("revoked".into()), ..guard(&lab, bucket) };
     let stripes = [StripeId(lab.write(GATE)), StripeId(lab.write(GATE))];

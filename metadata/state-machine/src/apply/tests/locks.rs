@@ -1,4 +1,4 @@
-//! Invariant 12: what is locked stays, whichever way somebody wants it to go.
+//! Invariant 12: no operation removes a locked version.
 
 use super::*;
 use crate::operation::Operation;
@@ -17,7 +17,7 @@ fn locked_bucket(lab: &mut Lab, default: Option<DefaultRetention>) -> BucketId {
     }
 }
 
-/// Puts an empty object that its writer wants locked like this; the version that it became.
+/// Puts an empty object with this lock and returns its version.
 fn put_locked(lab: &mut Lab, bucket: BucketId, name: &str, lock: Option<VersionLock>) -> VersionId {
     match lab.one(GATE, put_empty(bucket, name, lock)) {
         Outcome::Put { version, .. } => version,
@@ -63,7 +63,7 @@ fn lock_of(lab: &Lab, bucket: BucketId, name: &str) -> Option<VersionLock> {
 const LOCKED: Outcome = Outcome::Refused(Refusal::Locked);
 
 #[test]
-fn a_locked_version_goes_by_no_way() {
+fn locked_version_cannot_be_removed() {
     let (mut lab, _) = Lab::formed();
     let bucket = locked_bucket(&mut lab, None);
     let version = put_locked(&mut lab, bucket, "k", None);
@@ -73,12 +73,13 @@ fn a_locked_version_goes_by_no_way() {
         assert_eq!(outcome, Outcome::Amended { version, null: false });
         assert_eq!(lab.one(GATE, delete_exactly(bucket, "k", version, None)), LOCKED);
     }
-    // Now in compliance mode: nobody bypasses it, shortens it or lifts it.
+    // Compliance retention cannot be bypassed, shortened or removed.
     let shorter = Retention { mode: RetentionMode::Compliance, until: later(&lab, 5_000) };
     assert_eq!(lab.one(GATE, delete_exactly(bucket, "k", version, BYPASS)), LOCKED);
     assert_eq!(lab.one(GATE, retain(bucket, version, Some(shorter), BYPASS)), LOCKED);
     assert_eq!(lab.one(GATE, retain(bucket, version, None, BYPASS)), LOCKED);
-    // Newer versions and markers go before it; the version stays, and with it the bucket.
+    // Newer versions and delete markers can be added. The locked version remains and keeps the bucket from being
+    // deleted.
     put_locked(&mut lab, bucket, "k", None);
     let Outcome::Deleted { version: Some(marker), marker: true, .. } = lab.one(GATE, delete(bucket, "k")) else {
         panic!("a delete without a version leaves a marker")
@@ -93,7 +94,7 @@ fn a_locked_version_goes_by_no_way() {
 }
 
 #[test]
-fn a_hold_stands_whatever_the_retention_says() {
+fn legal_hold_is_independent_of_retention() {
     let (mut lab, _) = Lab::formed();
     let bucket = locked_bucket(&mut lab, None);
     let version = put_locked(&mut lab, bucket, "k", None);
@@ -104,13 +105,13 @@ fn a_hold_stands_whatever_the_retention_says() {
     assert_eq!(lab.one(GATE, retain(bucket, version, Some(retention), None)), amended);
     assert_eq!(lab.one(GATE, hold(bucket, version, false)), amended);
     let lock = VersionLock { retention: Some(retention), legal_hold: Some(false) };
-    assert_eq!(lock_of(&lab, bucket, "k"), Some(lock), "neither touches the other");
+    assert_eq!(lock_of(&lab, bucket, "k"), Some(lock), "hold and retention are independent");
     assert_eq!(lab.one(GATE, delete_exactly(bucket, "k", version, None)), LOCKED);
     assert!(matches!(lab.one(GATE, delete_exactly(bucket, "k", version, BYPASS)), Outcome::Deleted { .. }));
 }
 
 #[test]
-fn retention_ends_by_itself() {
+fn retention_expires() {
     let (mut lab, _) = Lab::formed();
     let bucket = locked_bucket(&mut lab, None);
     let until = later(&lab, 3_000);
@@ -121,7 +122,7 @@ fn retention_ends_by_itself() {
 }
 
 #[test]
-fn a_bucket_retains_what_brings_no_retention() {
+fn default_retention_applies_when_none_is_requested() {
     let (mut lab, _) = Lab::formed();
     let period = Period::Days(1);
     let bucket = locked_bucket(&mut lab, Some(DefaultRetention { mode: RetentionMode::Governance, period }));
@@ -135,7 +136,7 @@ fn a_bucket_retains_what_brings_no_retention() {
     let own = Retention { mode: RetentionMode::Compliance, until: later(&lab, 9_000) };
     put_locked(&mut lab, bucket, "own", retained(own, None));
     assert_eq!(lock_of(&lab, bucket, "own"), retained(own, None));
-    // Uploads are retained like all others, from the moment of their completion.
+    // For a multipart upload, the default retention starts at completion.
     let upload = lab.upload(bucket, "upload");
     let part = lab.part(bucket, "upload", upload, 1);
     let manifest = ManifestId(lab.write(GATE));
@@ -145,7 +146,7 @@ fn a_bucket_retains_what_brings_no_retention() {
     assert!(matches!(done, Outcome::Put { .. }), "{done:?}");
     let default = Retention { mode: RetentionMode::Governance, until: later(&lab, DAY) };
     assert_eq!(lock_of(&lab, bucket, "upload"), retained(default, None));
-    // What holds from now on changes nothing for what is there.
+    // Changing the default does not affect existing versions.
     assert_eq!(lab.one(GATE, Operation::LockBucket { id: bucket, lock: BucketLock::default() }), Outcome::Done);
     put_locked(&mut lab, bucket, "free", None);
     assert_eq!(lock_of(&lab, bucket, "free"), None);
@@ -153,7 +154,7 @@ fn a_bucket_retains_what_brings_no_retention() {
 }
 
 #[test]
-fn only_buckets_that_keep_versions_are_locked() {
+fn object_lock_requires_versioning() {
     let (mut lab, bucket) = Lab::formed();
     let lock = |default| Operation::LockBucket { id: bucket, lock: BucketLock { default } };
     let required = Outcome::Refused(Refusal::VersioningRequired);
@@ -179,7 +180,7 @@ fn only_buckets_that_keep_versions_are_locked() {
 }
 
 #[test]
-fn a_lock_ends_by_the_time_that_is_sure_and_not_by_a_calendar_that_ran_ahead() {
+fn lock_expires_by_confirmed_time_not_wall_clock() {
     let (mut lab, _) = Lab::formed();
     let bucket = locked_bucket(&mut lab, None);
     let until = later(&lab, 60_000);

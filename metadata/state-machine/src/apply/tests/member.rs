@@ -1,4 +1,4 @@
-//! Nodes that join, and the ids under which they take part in the log.
+//! Node registration and Raft membership.
 
 use super::*;
 use crate::rows::topology::{DriveRow, NodeRow, VoterRow};
@@ -23,7 +23,7 @@ fn report(lab: &mut Lab, voter: u64, index: u64) -> Outcome {
 }
 
 #[test]
-fn a_node_is_put_into_another_zone_and_stays_what_it_is() {
+fn set_zone_changes_only_the_zone() {
     let (mut lab, _) = Lab::formed();
     let to = |node, zone: &str| Operation::SetZone(node, zone.to_owned());
     assert!(matches!(refusal(&lab.one(GATE, to(OTHER, "west"))), Some(Refusal::Unknown { .. })));
@@ -35,7 +35,7 @@ fn a_node_is_put_into_another_zone_and_stays_what_it_is() {
 }
 
 #[test]
-fn an_operator_keeps_a_node_from_voting_and_lets_it_again() {
+fn voter_eligibility_can_be_revoked_and_restored() {
     let (mut lab, _) = Lab::formed();
     let kept = |lab: &Lab| lab.get::<NodeRow>(&OTHER).unwrap().no_vote_since;
     assert!(matches!(refusal(&lab.one(GATE, Operation::LetVote(OTHER, false))), Some(Refusal::Unknown { .. })));
@@ -48,9 +48,9 @@ fn an_operator_keeps_a_node_from_voting_and_lets_it_again() {
     assert_eq!(
         (kept(&lab), lab.get::<NodeRow>(&OTHER).unwrap().voter),
         (since, Some(member)),
-        "its seat is not taken here"
+        "revoking eligibility does not demote the voter"
     );
-    // Whatever id it comes back under.
+    // The exclusion survives rejoining under a new id.
     join(&mut lab, OTHER);
     assert_eq!(kept(&lab), since);
     assert_eq!(lab.one(GATE, Operation::LetVote(OTHER, true)), Outcome::Done);
@@ -58,38 +58,38 @@ fn an_operator_keeps_a_node_from_voting_and_lets_it_again() {
 }
 
 #[test]
-fn an_id_is_the_index_at_which_it_was_given_and_is_given_once() {
+fn member_id_is_unique_log_index() {
     let (mut lab, _) = Lab::formed();
     assert!(matches!(refusal(&lab.one(GATE, Operation::AdmitMember { node: OTHER })), Some(Refusal::Unknown { .. })));
     let first = join(&mut lab, OTHER);
     assert_eq!(lab.get::<VoterRow>(&first).unwrap().node, Some(OTHER));
     let second = admit(&mut lab, OTHER);
     assert!(second > first);
-    // In one entry there is one index.
+    // One entry has only one index.
     let both = lab.propose(GATE, vec![Operation::AdmitMember { node: OTHER }, Operation::AdmitMember { node: OTHER }]);
     assert!(matches!(both[0], Outcome::Admitted { .. }));
     assert_eq!(refusal(&both[1]), Some(&Refusal::Changed));
 }
 
 #[test]
-fn who_has_no_seat_has_no_say_in_what_is_garbage() {
+fn only_voters_affect_garbage_collection() {
     let (mut lab, _) = Lab::formed();
     let member = join(&mut lab, OTHER);
     assert!(matches!(refusal(&report(&mut lab, member, 1)), Some(Refusal::Unknown { .. })));
     assert_eq!(report(&mut lab, VOTER, 5), Outcome::Done);
     let alone = due_until(&lab.rows).unwrap();
     assert!(alone > LogIndex(1));
-    // From its seat on both must have a run.
+    // After the promotion, both voters need a checkpoint.
     assert_eq!(lab.alone(Operation::SeatVoter { voter: member }), Outcome::Done);
     assert_eq!(lab.get::<NodeRow>(&OTHER).unwrap().voter, Some(member));
     assert_eq!(due_until(&lab.rows).unwrap(), LogIndex(1));
     assert_eq!(report(&mut lab, member, 4), Outcome::Done);
     assert_eq!(due_until(&lab.rows).unwrap(), alone.min(LogIndex(5)));
-    assert_eq!(lab.get::<VoterRow>(&member).unwrap().node, Some(OTHER), "reporting forgets nothing");
+    assert_eq!(lab.get::<VoterRow>(&member).unwrap().node, Some(OTHER), "a report preserves the member's node");
 }
 
 #[test]
-fn another_seat_of_the_same_node_takes_the_place_of_the_first() {
+fn promotion_replaces_previous_voter_id() {
     let (mut lab, _) = Lab::formed();
     let old = join(&mut lab, OTHER);
     let new = admit(&mut lab, OTHER);
@@ -98,13 +98,13 @@ fn another_seat_of_the_same_node_takes_the_place_of_the_first() {
         assert_eq!(lab.get::<NodeRow>(&OTHER).unwrap().voter, Some(voter));
     }
     assert_eq!(lab.get::<VoterRow>(&old), None);
-    // A late copy of the first seating finds nobody under that id.
+    // A delayed duplicate of the first promotion finds no such member.
     assert!(matches!(refusal(&lab.alone(Operation::SeatVoter { voter: old })), Some(Refusal::Unknown { .. })));
     assert_eq!(lab.get::<NodeRow>(&OTHER).unwrap().voter, Some(new));
 }
 
 #[test]
-fn the_last_voter_stays() {
+fn last_voter_cannot_be_removed() {
     let (mut lab, _) = Lab::formed();
     let member = join(&mut lab, OTHER);
     assert!(is_malformed(&lab.one(GATE, Operation::DismissMember { member: VOTER })));
@@ -121,7 +121,7 @@ fn the_last_voter_stays() {
 }
 
 #[test]
-fn a_node_joins_with_its_drives_and_once() {
+fn register_node_is_idempotent() {
     let (mut lab, _) = Lab::formed();
     let drives = vec![NewDrive { id: DriveId(900), weight: 2, label: "far".into() }];
     let register = || Operation::RegisterNode { node: OTHER, zone: "east".into(), drives: drives.clone() };
@@ -134,7 +134,7 @@ fn a_node_joins_with_its_drives_and_once() {
 }
 
 #[test]
-fn a_node_is_forgotten_once_nothing_of_it_is_needed() {
+fn node_is_removable_only_when_unused() {
     let (mut lab, _) = Lab::formed();
     let drives = vec![NewDrive { id: DriveId(900), weight: 2, label: "far".into() }];
     let register = Operation::RegisterNode { node: OTHER, zone: String::new(), drives };
@@ -144,7 +144,7 @@ fn a_node_is_forgotten_once_nothing_of_it_is_needed() {
     let in_use = |outcome: &Outcome| matches!(refusal(outcome), Some(Refusal::NodeInUse { .. }));
     assert!(in_use(&remove(&mut lab)), "it is a member");
     assert_eq!(lab.one(GATE, Operation::DismissMember { member }), Outcome::Done);
-    assert!(in_use(&remove(&mut lab)), "its drive takes data");
+    assert!(in_use(&remove(&mut lab)), "its drive is active");
     let stripe = StripeId(lab.write(GATE));
     let bucket = lab.bucket("far-away");
     let there =
@@ -157,7 +157,7 @@ fn a_node_is_forgotten_once_nothing_of_it_is_needed() {
     assert_eq!(lab.get::<NodeRow>(&OTHER), None);
     assert_eq!(lab.get::<DriveRow>(&DriveId(900)).unwrap().state, DriveState::Removed);
     assert!(matches!(refusal(&remove(&mut lab)), Some(Refusal::Unknown { .. })));
-    assert_eq!(refusal(&lab.alone(register)), Some(&Refusal::Changed), "and its drive never comes back as what it was");
+    assert_eq!(refusal(&lab.alone(register)), Some(&Refusal::Changed), "a removed drive cannot be registered again");
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn set_location_renames_only_the_drives_of_its_own_node() {
     };
     assert_eq!(refusal(&lab.one(GATE, set(foreign, "/new"))), Some(&Refusal::Changed));
     assert!(refusal(&lab.one(GATE, set(own, &"x".repeat(513)))).is_some());
-    assert_eq!(lab.get::<NodeRow>(&OTHER).unwrap(), node, "a refused operation has no effect");
+    assert_eq!(lab.get::<NodeRow>(&OTHER).unwrap(), node, "a rejected operation has no effect");
     assert_eq!(lab.one(GATE, set(own, "/new")), Outcome::Done);
     assert_eq!(lab.get::<NodeRow>(&OTHER).unwrap(), NodeRow { address, ..node });
     assert_eq!(lab.get::<DriveRow>(&own).unwrap(), DriveRow { label: "/new".into(), ..drive });

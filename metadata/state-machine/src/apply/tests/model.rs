@@ -1,6 +1,7 @@
-//! The function against a naive model: an S3 of lists, that knows nothing of extents, stripes or ledgers. After every
-//! entry the versions must be the model's, and all invariants must hold; at the end, when everything is deleted, retired
-//! and collected, nothing may be left. Uploads, copies of ranges, tags and configurations are in `model/uploads.rs`.
+//! Compares the state machine with a simple S3 model that has no extents, stripes or ledgers.
+//!
+//! After every entry, the versions must match the model and all invariants must hold. After everything is deleted,
+//! retired and collected, no rows may remain. Uploads, range copies, tags and configurations are in `model/uploads.rs`.
 
 mod uploads;
 
@@ -145,10 +146,9 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Pairs of text, as tags are.
 type Tags = Option<Vec<(String, String)>>;
 
-/// One version, as a client knows it.
+/// One version, as visible to a client.
 #[derive(Debug, Clone, PartialEq)]
 struct Version {
     id: VersionId,
@@ -157,12 +157,11 @@ struct Version {
     object: Option<Object>,
 }
 
-/// What a client knows of an object.
 #[derive(Debug, Clone, PartialEq, Default)]
 struct Object {
-    /// Its bytes, by what they are called, whatever names them.
+    /// Its data as a flat list of extent ranges.
     bytes: Vec<ExtentRange>,
-    /// The numbers and sizes of its parts, where it was uploaded so.
+    /// The part numbers and sizes of a multipart object.
     parts: Vec<(u16, u64)>,
     tags: Tags,
     upload: Option<UploadId>,
@@ -182,7 +181,6 @@ fn length(ranges: &[ExtentRange]) -> u64 {
     ranges.iter().map(|range| u64::from(range.length)).sum()
 }
 
-/// An extent of these tests that is used whole.
 fn whole(stripe: StripeId, ordinal: u16) -> ExtentRange {
     ExtentRange { extent: in_stripe(stripe, ordinal).id, offset: 0, length: LENGTH }
 }
@@ -251,7 +249,8 @@ impl Model {
         Outcome::Deleted { version: Some(gone.id), null: gone.null, marker: gone.object.is_none() }
     }
 
-    /// What a client asks for, and what it must be answered, when its first operation is the `ordinal`-th of the entry.
+    /// Returns a client's operations and their expected outcomes. `ordinal` is the position of the first one in the
+    /// entry.
     fn ask(&mut self, client: &Client, ordinal: u16) -> (Vec<Operation>, Vec<Outcome>) {
         let index = LogIndex(self.lab.index.0 + 1);
         let id = |nth: usize| VersionId { index, ordinal: ordinal + nth as u16 };
@@ -368,7 +367,7 @@ impl Model {
             proposals.push(Proposal { request: Some(self.lab.request(GATE)), operations, authors: None });
             answers.push(expected);
         }
-        // All of one entry are under way together, so none of them may say that the others are answered.
+        // The requests of one entry are concurrent, so all of them are still pending.
         let lowest = proposals[0].request.unwrap().number;
         for request in proposals.iter_mut().filter_map(|proposal| proposal.request.as_mut()) {
             request.lowest_unanswered = lowest;
@@ -471,7 +470,7 @@ impl Model {
                 if number + 1 < self.lab.numbers[&GATE] {
                     return;
                 }
-                // Repeated before anything behind it was answered: the stored answer, and no effect.
+                // A retry within the window returns the stored outcomes and has no effect.
                 let before = self.lab.rows.clone();
                 let session = self.lab.get::<crate::rows::session::SessionRow>(&GATE).unwrap();
                 if session.answered_below <= number {
@@ -482,8 +481,8 @@ impl Model {
         }
     }
 
-    /// A quota admits exactly as many versions, markers, uploads and parts as the model has, and never refuses to delete an
-    /// object.
+    /// A quota admits exactly as many versions, markers, uploads and parts as the model has, and never rejects deleting
+    /// an object.
     fn try_limits(&self) {
         let (mut lab, bucket) = (self.lab.clone(), self.bucket);
         let most = (self.keys.values().map(Vec::len).sum::<usize>() + self.uploads.count_with_parts() + 1) as u64;
@@ -503,7 +502,7 @@ impl Model {
         assert_eq!(second, Outcome::Refused(Refusal::TooManyBuckets { limit: 1 }));
     }
 
-    /// The rows show what the model knows, of every key and every version.
+    /// Asserts that the rows contain exactly the model's versions.
     fn compare(&self) {
         let mut shown: BTreeMap<usize, Vec<Version>> = BTreeMap::new();
         let of = |row: &ObjectRow| Version {
@@ -527,7 +526,7 @@ impl Model {
         self.compare_uploads();
     }
 
-    /// The ranges that a content names, by walking over all of it.
+    /// Flattens content into extent ranges.
     fn bytes_of(&self, content: &Content) -> Vec<ExtentRange> {
         let id = match content {
             Content::Ranges(ranges) => return ranges.clone(),
@@ -554,7 +553,7 @@ impl Model {
         parts
     }
 
-    /// Deletes everything there is: afterwards nothing of it may be left.
+    /// Deletes everything and asserts that no rows remain.
     fn empty(mut self) {
         for (at, versions) in self.keys.clone() {
             for version in versions {
@@ -581,11 +580,11 @@ impl Model {
         let permanent =
             [Table::DriveLedger, Table::NodeDrive, Table::EndedSession, Table::EndedSessionSlot, Table::Quarantine]
                 .map(|table| table as u8);
-        assert!(left.iter().all(|table| permanent.contains(table)), "something is left: tables {left:?}");
+        assert!(left.iter().all(|table| permanent.contains(table)), "rows remain in tables {left:?}");
     }
 }
 
-/// The pages of a manifest of so many times four extents, and the ranges that they name.
+/// Returns the operations for a manifest with four extents per page, and its ranges.
 fn pages_of(manifest: ManifestId, stripe: StripeId, pages: u32) -> (Vec<Operation>, Vec<ExtentRange>) {
     let of_page = |number: u32| (number as u16 * 4)..(number as u16 * 4 + 4);
     let operation = |number| {
@@ -596,7 +595,6 @@ fn pages_of(manifest: ManifestId, stripe: StripeId, pages: u32) -> (Vec<Operatio
     ((0..pages).map(operation).collect(), ranges.collect())
 }
 
-/// What a copy of a delete marker is answered.
 fn of_a_marker() -> Outcome {
     Outcome::Refused(Refusal::Malformed { reason: "a delete marker has no bytes".into() })
 }
@@ -615,7 +613,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn the_function_is_an_s3(steps in prop::collection::vec(step(), 1..30)) {
+    fn state_machine_matches_s3_model(steps in prop::collection::vec(step(), 1..30)) {
         let mut model = Model::new();
         for step in &steps {
             match step {

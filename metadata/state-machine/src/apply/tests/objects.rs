@@ -1,4 +1,4 @@
-//! Conditions, copies, and what a malformed PUT is told.
+//! Conditional writes, copies and malformed PUTs.
 
 use super::*;
 use crate::operation::EtagCondition;
@@ -18,7 +18,7 @@ fn one_of(tag: u8) -> Option<EtagCondition> {
 }
 
 #[test]
-fn conditions_are_judged_where_the_write_happens() {
+fn conditions_are_evaluated_at_apply_time() {
     let (mut lab, bucket) = Lab::formed();
     let absent = || Conditions { if_none_match: Some(EtagCondition::Any), ..Default::default() };
     let present = || Conditions { if_match: Some(EtagCondition::Any), ..Default::default() };
@@ -45,7 +45,7 @@ fn conditions_are_judged_where_the_write_happens() {
         let deleted = lab.one(GATE, delete);
         assert_eq!(refusal(&deleted).is_none(), holds, "{deleted:?}");
     }
-    // Two of one entry: the second sees the first.
+    // Within one entry, the second write sees the first.
     let (one, two) = (StripeId(lab.write(GATE)), StripeId(lab.write(GATE)));
     let proposals = [one, two].map(|stripe| {
         let content = NewContent::Extents(vec![in_stripe(stripe, 0)]);
@@ -58,7 +58,7 @@ fn conditions_are_judged_where_the_write_happens() {
 }
 
 #[test]
-fn a_copy_shares_bytes_and_names_its_source() {
+fn copy_shares_extents_of_its_source_version() {
     let (mut lab, bucket) = Lab::formed();
     let (_, extent) = lab.put(bucket, "a");
     let version = lab.get::<ObjectRow>(&(bucket, key("a"))).unwrap().version;
@@ -68,10 +68,10 @@ fn a_copy_shares_bytes_and_names_its_source() {
     };
     assert!(matches!(lab.one(GATE, copy("b")), Outcome::Put { .. }));
     assert_eq!(lab.get::<ExtentRow>(&extent).unwrap().references, 2);
-    // Onto itself, as a change of metadata does: the bytes survive it.
+    // A copy onto itself, as used to change metadata, keeps the data.
     assert!(matches!(lab.one(GATE, copy("a")), Outcome::Put { .. }));
     assert_eq!(lab.get::<ExtentRow>(&extent).unwrap().references, 2);
-    assert_eq!(refusal(&lab.one(GATE, copy("c"))), Some(&Refusal::Changed), "the source is another version now");
+    assert_eq!(refusal(&lab.one(GATE, copy("c"))), Some(&Refusal::Changed), "the source version was replaced");
     lab.one(GATE, delete(bucket, "a"));
     assert_eq!(lab.get::<ExtentRow>(&extent).unwrap().references, 1);
     lab.one(GATE, delete(bucket, "b"));
@@ -80,7 +80,7 @@ fn a_copy_shares_bytes_and_names_its_source() {
 }
 
 #[test]
-fn what_contradicts_itself_is_refused() {
+fn malformed_put_is_rejected() {
     let (mut lab, bucket) = Lab::formed();
     let (_, taken) = lab.put(bucket, "a");
     let stripe = StripeId(lab.write(GATE));

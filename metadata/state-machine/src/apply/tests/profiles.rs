@@ -1,4 +1,4 @@
-//! Profiles are changed by whoever saw what they were, and never quietly for the worse.
+//! Profiles change by compare-and-set, and lowering redundancy requires confirmation.
 
 use super::*;
 use crate::operation::ProfileChange;
@@ -25,11 +25,11 @@ fn profiles_are_added_and_changed_by_compare_and_set() {
     assert_eq!(lab.one(GATE, profile(NARROW, "NARROW", "2+2", None, false)), Outcome::Refused(Refusal::Changed));
     assert_eq!(lab.one(GATE, profile(ProfileId(2), "NARROW", "2+1", None, false)), Outcome::Refused(Refusal::Changed));
     assert_eq!(lab.one(GATE, profile(NARROW, "NARROW", "3+2", Some("4+2"), false)), Outcome::Refused(Refusal::Changed));
-    assert!(is_malformed(&lab.one(GATE, profile(NARROW, "WIDE", "3+2", Some("2+2"), false))), "clients know the class");
+    assert!(is_malformed(&lab.one(GATE, profile(NARROW, "WIDE", "3+2", Some("2+2"), false))), "the class name is immutable");
     for class in ["", "narrow", "A B"] {
         assert!(is_malformed(&lab.one(GATE, profile(ProfileId(3), class, "2+2", None, false))), "{class:?}");
     }
-    // Fewer losses than until now: only by a word.
+    // Lower redundancy requires confirmation.
     assert!(is_malformed(&lab.one(GATE, profile(NARROW, "NARROW", "3+1", Some("2+2"), false))));
     assert_eq!(lab.one(GATE, profile(NARROW, "NARROW", "3+1", Some("2+2"), true)), Outcome::Done);
     let other = if standard == "2+2" { "3+2" } else { "2+2" };
@@ -38,7 +38,7 @@ fn profiles_are_added_and_changed_by_compare_and_set() {
 }
 
 #[test]
-fn a_bucket_gets_a_profile_and_is_recoded_once() {
+fn bucket_profile_is_assigned_and_marked_reencoded() {
     let (mut lab, bucket) = Lab::formed();
     let give = |profile, lowers| Operation::PutBucketConfig {
         id: bucket,
@@ -54,7 +54,7 @@ fn a_bucket_gets_a_profile_and_is_recoded_once() {
     let row = lab.get::<BucketConfigRow>(&(bucket, ConfigKind::Profile)).unwrap();
     let BucketConfig::Profile(now) = row.config else { panic!("{row:?}") };
     assert!(now.recoded && now.profile == NARROW);
-    // Less safe than STANDARD: only by a word.
+    // Lower redundancy requires confirmation.
     if m > 0 {
         let less = format!("1+{}", m - 1);
         assert_eq!(lab.one(GATE, profile(ProfileId(2), "LESS", &less, None, false)), Outcome::Done);
@@ -62,11 +62,11 @@ fn a_bucket_gets_a_profile_and_is_recoded_once() {
         assert_eq!(lab.one(GATE, give(ProfileId(2), true)), Outcome::Done);
     }
     assert_eq!(lab.one(GATE, Operation::DeleteBucket { id: bucket }), Outcome::Done);
-    assert!(lab.get::<BucketConfigRow>(&(bucket, ConfigKind::Profile)).is_none(), "it goes with the bucket");
+    assert!(lab.get::<BucketConfigRow>(&(bucket, ConfigKind::Profile)).is_none(), "it is deleted with the bucket");
 }
 
 #[test]
-fn a_stripe_that_was_not_made_here_keeps_its_profile() {
+fn profile_of_finalized_stripe_cannot_be_set() {
     let (mut lab, bucket) = Lab::formed();
     let (stripe, extent) = lab.put(bucket, "a");
     assert_eq!(lab.get::<StripeRow>(&stripe).unwrap().profile(), ProfileId::STANDARD);

@@ -47,7 +47,7 @@ fn purge_releases_only_the_named_session_up_to_the_named_write() {
 }
 
 #[test]
-fn purge_of_a_live_session_is_refused() {
+fn purge_of_a_live_session_is_rejected() {
     let (mut lab, _) = Lab::formed();
     assert_eq!(purge(&mut lab, GATE, 5), Outcome::Refused(Refusal::Changed));
 }
@@ -85,7 +85,7 @@ fn suspected_rollback_quarantines_the_last_writes_of_older_sessions() {
     expire(&mut lab, GATE);
     expire(&mut lab, later);
     assert!(is_quarantined(&mut lab, GATE, 10));
-    assert!(!is_quarantined(&mut lab, GATE, 9), "the session had given this write up");
+    assert!(!is_quarantined(&mut lab, GATE, 9), "this write is below the session's watermark");
     assert!(!is_quarantined(&mut lab, closed, 10), "the metadata has the whole history of this session");
     assert!(!is_quarantined(&mut lab, later, 10), "this session began after the rollback");
 }

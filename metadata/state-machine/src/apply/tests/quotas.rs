@@ -1,4 +1,4 @@
-//! Quotas are met exactly, whoever writes, and keep nobody from making a bucket smaller.
+//! Quotas are exact and never prevent a bucket from shrinking.
 
 use super::*;
 use crate::outcome::QuotaUnit;
@@ -13,14 +13,14 @@ fn exceeds(outcome: &Outcome, most: u64, unit: QuotaUnit) -> bool {
     refusal(outcome) == Some(&Refusal::QuotaExceeded { most, unit })
 }
 
-/// What comes of putting one object of [`LENGTH`] bytes.
+/// Puts one object of [`LENGTH`] bytes.
 fn put(lab: &mut Lab, bucket: BucketId, name: &str) -> Outcome {
     let stripe = StripeId(lab.write(GATE));
     lab.propose(GATE, packed(stripe, vec![put_in(bucket, name, stripe, 0)])).remove(1)
 }
 
 #[test]
-fn a_bucket_is_filled_to_the_last_byte_and_no_further() {
+fn byte_quota_is_exact() {
     let (mut lab, bucket) = Lab::formed();
     limit(&mut lab, bucket, Some(3 * u64::from(LENGTH)), None);
     // All in one entry: the third fits, the fourth does not.
@@ -29,15 +29,15 @@ fn a_bucket_is_filled_to_the_last_byte_and_no_further() {
     let outcomes = lab.propose(GATE, packed(stripe, puts));
     assert!(matches!(outcomes[3], Outcome::Put { .. }), "{outcomes:?}");
     assert!(exceeds(&outcomes[4], 300, QuotaUnit::Bytes), "{outcomes:?}");
-    assert_eq!(lab.get::<BucketLedgerRow>(&bucket).unwrap().bytes, 300, "what was refused is not counted");
-    // A copy shares its bytes on the drives, and counts all the same.
+    assert_eq!(lab.get::<BucketLedgerRow>(&bucket).unwrap().bytes, 300, "a rejected write is not counted");
+    // A copy shares its extents but still counts.
     let Outcome::Put { version, .. } = outcomes[1] else { panic!("{outcomes:?}") };
     let shared = NewContent::Shared { bucket, key: key("a"), version, range: None };
     let copy = put_with(bucket, "copy", u64::from(LENGTH), shared, Conditions::default());
     assert!(exceeds(&lab.one(GATE, copy), 300, QuotaUnit::Bytes));
     assert!(
         matches!(put(&mut lab, bucket, "a"), Outcome::Put { .. }),
-        "the same length in the place of what was there"
+        "an overwrite of the same size fits"
     );
     assert!(matches!(lab.one(GATE, delete(bucket, "b")), Outcome::Deleted { .. }));
     assert!(matches!(put(&mut lab, bucket, "d"), Outcome::Put { .. }));
@@ -46,13 +46,13 @@ fn a_bucket_is_filled_to_the_last_byte_and_no_further() {
 }
 
 #[test]
-fn objects_are_counted_by_their_keys() {
+fn overwrite_does_not_count_as_new_object() {
     let (mut lab, bucket) = Lab::formed();
     limit(&mut lab, bucket, None, Some(1));
     assert!(matches!(put(&mut lab, bucket, "a"), Outcome::Put { .. }));
     assert!(matches!(put(&mut lab, bucket, "a"), Outcome::Put { .. }));
     assert!(exceeds(&put(&mut lab, bucket, "b"), 1, QuotaUnit::Objects));
-    // Lowered below what is there: smaller is always welcome.
+    // Over a lowered quota, writes that do not increase usage are accepted.
     assert_eq!(lab.one(GATE, Operation::SetQuota(bucket, Quota { bytes: Some(10), objects: Some(0) })), Outcome::Done);
     assert!(matches!(put(&mut lab, bucket, "a"), Outcome::Put { .. }), "no more than before");
     assert!(matches!(lab.one(GATE, delete(bucket, "a")), Outcome::Deleted { .. }));
@@ -60,12 +60,12 @@ fn objects_are_counted_by_their_keys() {
 }
 
 #[test]
-fn parts_count_when_they_come_and_not_twice_when_they_become_an_object() {
+fn parts_count_once_through_completion() {
     let (mut lab, bucket) = Lab::formed();
     limit(&mut lab, bucket, Some(2 * u64::from(LENGTH)), None);
     let upload = lab.upload(bucket, "long");
     let parts = [lab.part(bucket, "long", upload, 1), lab.part(bucket, "long", upload, 2)];
-    assert!(exceeds(&put(&mut lab, bucket, "beside"), 200, QuotaUnit::Bytes), "the parts take the room");
+    assert!(exceeds(&put(&mut lab, bucket, "beside"), 200, QuotaUnit::Bytes), "the parts use up the quota");
     let stripe = StripeId(lab.write(GATE));
     let content = NewContent::Extents(vec![in_stripe(stripe, 0)]);
     let third = put_part(bucket, "long", upload, 3, u64::from(LENGTH), content);

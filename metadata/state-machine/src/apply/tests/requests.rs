@@ -1,4 +1,4 @@
-//! Exactly one effect, sessions and leases.
+//! Request deduplication, sessions, leases and operation limits.
 
 use super::*;
 use crate::row::Table;
@@ -13,7 +13,7 @@ fn numbered(number: u64, lowest_unanswered: u64, operations: Vec<Operation>) -> 
 }
 
 #[test]
-fn a_repeat_has_one_effect_and_the_same_answer() {
+fn duplicate_request_returns_stored_outcomes() {
     let (mut lab, bucket) = Lab::formed();
     let stripe = StripeId(lab.write(GATE));
     let create = Operation::CreateBucket {
@@ -29,7 +29,7 @@ fn a_repeat_has_one_effect_and_the_same_answer() {
     let rows = lab.rows.clone();
     assert_eq!(lab.entry(vec![proposal.clone()]), first);
     assert_eq!(lab.rows, rows);
-    // Twice in one entry, and in the other order of arrival.
+    // Duplicates within one entry, and out-of-order arrival.
     let later = numbered(4, 2, vec![delete(bucket, "a")]);
     let both = lab.entry(vec![later.clone(), proposal.clone(), later.clone()]);
     assert_eq!(both[1], first[0]);
@@ -40,13 +40,13 @@ fn a_repeat_has_one_effect_and_the_same_answer() {
 }
 
 #[test]
-fn outside_the_window_nothing_is_applied() {
+fn request_outside_window_is_rejected() {
     let (mut lab, _) = Lab::formed();
     let outside = [[Outcome::Refused(Refusal::OutsideWindow)]];
     assert_eq!(lab.entry(vec![numbered(1023 + 1, 1, vec![renewal()])]), [[Outcome::Done]]);
     assert_eq!(lab.entry(vec![numbered(1025, 1, vec![renewal()])]), outside);
     assert_eq!(lab.entry(vec![numbered(1025, 2, vec![renewal()])]), [[Outcome::Done]]);
-    assert_eq!(lab.entry(vec![numbered(1, 1, vec![renewal()])]), outside, "it needs no answer any more");
+    assert_eq!(lab.entry(vec![numbered(1, 1, vec![renewal()])]), outside, "the request has completed");
     assert_eq!(lab.entry(vec![numbered(1026, 2, vec![renewal()])]), outside);
     assert!(matches!(
         lab.entry(vec![numbered(2, 3, vec![renewal()])])[0][0],
@@ -55,7 +55,7 @@ fn outside_the_window_nothing_is_applied() {
 }
 
 #[test]
-fn only_what_needs_no_session_comes_without_one() {
+fn only_idempotent_operations_need_no_session() {
     let (mut lab, bucket) = Lab::formed();
     assert!(is_malformed(&lab.alone(delete(bucket, "a"))));
     assert!(is_malformed(&lab.alone(Operation::EndSession { id: GATE, last_renewal: None })));
@@ -64,7 +64,7 @@ fn only_what_needs_no_session_comes_without_one() {
 }
 
 #[test]
-fn registering_again_changes_nothing() {
+fn register_session_is_idempotent() {
     let (mut lab, _) = Lab::formed();
     lab.renew(GATE, 17);
     let before = lab.get::<SessionRow>(&GATE);
@@ -75,7 +75,7 @@ fn registering_again_changes_nothing() {
 }
 
 #[test]
-fn marks_never_go_back_nor_ahead_of_the_log() {
+fn watermarks_are_monotonic_and_bounded_by_log() {
     let (mut lab, _) = Lab::formed();
     lab.renew(GATE, 17);
     let read = lab.get::<SessionRow>(&GATE).unwrap().reads_from;
@@ -87,13 +87,13 @@ fn marks_never_go_back_nor_ahead_of_the_log() {
 }
 
 #[test]
-fn a_session_ends_only_as_it_was_last_seen_and_takes_everything_with_it() {
+fn ending_session_requires_last_renewal_and_releases_state() {
     let (mut lab, _) = Lab::formed();
     let seen = lab.get::<SessionRow>(&GATE).unwrap().renewed;
     lab.renew(GATE, 1);
     let end = |last_renewal| Operation::EndSession { id: GATE, last_renewal };
     assert_eq!(refusal(&lab.alone(end(Some(seen)))), Some(&Refusal::Changed), "it was renewed since");
-    assert!(is_malformed(&lab.one(REPAIR, end(None))), "only itself");
+    assert!(is_malformed(&lab.one(REPAIR, end(None))), "only the session itself may omit the renewal");
     assert_eq!(lab.one(GATE, Operation::TakeLease { lease: Lease::Repair, session: GATE }), Outcome::Done);
     let take = Operation::TakeLease { lease: Lease::Repair, session: REPAIR };
     assert_eq!(refusal(&lab.one(REPAIR, take.clone())), Some(&Refusal::LeaseHeld));
@@ -103,7 +103,7 @@ fn a_session_ends_only_as_it_was_last_seen_and_takes_everything_with_it() {
     prefix.extend_from_slice(&GATE.to_bytes());
     assert!(!lab.rows.0.keys().any(|key| key.starts_with(&prefix)));
     assert_eq!(lab.one(REPAIR, take.clone()), Outcome::Done);
-    assert_eq!(lab.one(REPAIR, take), Outcome::Done, "it holds it already");
+    assert_eq!(lab.one(REPAIR, take), Outcome::Done, "taking a held lease is idempotent");
     assert_eq!(lab.get::<LeaseRow>(&Lease::Repair).unwrap().holder, REPAIR);
     assert_eq!(refusal(&lab.one(GATE, renewal())), Some(&Refusal::SessionEnded));
     let leased = Operation::TakeLease { lease: Lease::Repair, session: GATE };
@@ -111,7 +111,7 @@ fn a_session_ends_only_as_it_was_last_seen_and_takes_everything_with_it() {
 }
 
 #[test]
-fn a_session_that_used_every_slot_ends_in_one_operation() {
+fn session_with_all_slots_used_ends_in_one_operation() {
     let (mut lab, bucket) = Lab::formed();
     let many = |number| numbered(number, number, (0..60).map(|at| delete(bucket, &format!("{at}"))).collect());
     for first in (1..=1024).step_by(64) {
@@ -123,12 +123,12 @@ fn a_session_that_used_every_slot_ends_in_one_operation() {
 }
 
 #[test]
-fn too_many_operations_are_refused_whole() {
+fn oversized_proposal_is_rejected_entirely() {
     let (mut lab, bucket) = Lab::formed();
     let operations = vec![delete(bucket, "a"); crate::batch::PROPOSAL_OPERATIONS_MAX + 1];
     let outcomes = lab.propose(GATE, operations);
     assert!(outcomes.iter().all(|outcome| refusal(outcome) == Some(&Refusal::TooLarge)));
-    // An entry longer than ordinals reach refuses what comes behind.
+    // Proposals beyond the entry's 65,536 ordinals are rejected.
     let full = vec![delete(bucket, "a"); 4096];
     let proposals = (1..=17).map(|number| numbered(number + 10, number + 10, full.clone())).collect();
     let outcomes = lab.entry(proposals);
@@ -137,9 +137,9 @@ fn too_many_operations_are_refused_whole() {
 }
 
 #[test]
-fn one_operation_that_is_too_large_has_no_effect_at_all() {
+fn operation_over_row_limit_has_no_effect() {
     let (mut lab, bucket) = Lab::formed();
-    // Garbage of one entry, more than an operation may touch.
+    // Create more garbage rows than one operation may touch.
     for _ in 0..2 {
         let mut operations = Vec::new();
         for _ in 0..700 {
@@ -162,10 +162,10 @@ fn one_operation_that_is_too_large_has_no_effect_at_all() {
 }
 
 #[test]
-fn one_operation_that_writes_too_many_bytes_has_no_effect_either() {
+fn operation_over_byte_limit_has_no_effect() {
     let (mut lab, bucket) = Lab::formed();
     let upload = lab.upload(bucket, "a");
-    // Bytes that stand in a row are read and written again when something more refers to them.
+    // Adding a reference to an inline extent reads and rewrites its data.
     let parts: Vec<ChosenPart> = (1..=8).map(|number| lab.part_here(bucket, "a", upload, number, 65_536)).collect();
     let mut attempt = |count: usize| {
         let manifest = ManifestId(lab.write(GATE));
@@ -178,7 +178,7 @@ fn one_operation_that_writes_too_many_bytes_has_no_effect_either() {
 }
 
 #[test]
-fn a_newer_function_stops_the_node() {
+fn unsupported_version_stops_the_node() {
     let (lab, _) = Lab::formed();
     for function in [0, FUNCTION_VERSION + 1] {
         let batch = Batch { function, time: WallTime(0), proposals: vec![], sure: None };
@@ -191,7 +191,7 @@ fn a_newer_function_stops_the_node() {
 }
 
 #[test]
-fn a_damaged_row_stops_the_node_before_any_effect() {
+fn corrupt_row_stops_the_node() {
     let (mut lab, bucket) = Lab::formed();
     lab.put(bucket, "a");
     let ledger = crate::rows::bucket::BucketLedgerRow::key(&bucket);
@@ -206,13 +206,13 @@ fn a_damaged_row_stops_the_node_before_any_effect() {
 }
 
 #[test]
-fn a_cluster_is_raised_to_what_its_entries_are_of_and_never_back() {
+fn upgrade_is_monotonic_and_bounded_by_entry_version() {
     let (mut lab, _) = Lab::formed();
     let row = |lab: &Lab| lab.get::<ClusterRow>(&()).unwrap();
     let formed = ClusterRow { function: 4, ..row(&lab) };
     lab.rows.apply(vec![(ClusterRow::key(&()), Some(formed.encode()))]);
     let raise = |to| Operation::RaiseFunction { to };
-    assert!(is_malformed(&lab.alone(raise(FUNCTION_VERSION + 1))), "its entry would have to be of that version");
+    assert!(is_malformed(&lab.alone(raise(FUNCTION_VERSION + 1))), "the entry must have the target version");
     assert_eq!(row(&lab), formed);
     for to in [5, 4, 5] {
         assert_eq!(lab.alone(raise(to)), Outcome::Done);
@@ -221,7 +221,7 @@ fn a_cluster_is_raised_to_what_its_entries_are_of_and_never_back() {
 }
 
 #[test]
-fn a_cluster_is_of_the_version_of_the_entry_that_formed_it() {
+fn cluster_starts_at_version_of_bootstrap_entry() {
     for function in 1..=FUNCTION_VERSION {
         let mut rows = MapRows::default();
         let proposals = vec![Proposal { request: None, operations: vec![form()], authors: None }];

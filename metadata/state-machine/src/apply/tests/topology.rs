@@ -1,4 +1,4 @@
-//! Forming, drives, keys, buckets.
+//! Bootstrap, drives, access keys and buckets.
 
 use super::*;
 use crate::operation::DriveMove;
@@ -9,17 +9,17 @@ use crate::rows::topology::{DriveRow, VoterRow};
 use DriveState::{Active, Draining, Lost, Removed};
 
 #[test]
-fn a_cluster_is_formed_first_and_once() {
+fn bootstrap_must_be_first_and_happens_once() {
     let mut lab = Lab::empty();
     let register = Operation::RegisterSession { id: GATE, kind: SessionKind::Gateway, node: NODE };
     assert_eq!(refusal(&lab.alone(register)), Some(&Refusal::NotFormed));
     assert_eq!(lab.alone(form()), Outcome::Done);
     assert_eq!(refusal(&lab.alone(form())), Some(&Refusal::AlreadyFormed));
-    assert_eq!(due_until(&lab.rows).unwrap(), LogIndex(1), "no voter has a run");
+    assert_eq!(due_until(&lab.rows).unwrap(), LogIndex(1), "no voter has a checkpoint");
 }
 
 #[test]
-fn drives_walk_only_along_their_roads() {
+fn only_allowed_drive_transitions_succeed() {
     let states = [Active, Draining, Lost, Removed];
     let roads = [
         (Active, Draining),
@@ -55,7 +55,7 @@ fn drives_walk_only_along_their_roads() {
 }
 
 #[test]
-fn a_drained_drive_is_removed_when_its_last_chunk_has_left() {
+fn draining_drive_is_removable_once_empty() {
     let (mut lab, bucket) = Lab::formed();
     lab.put(bucket, "a");
     lab.set_state(0, Active, Draining);
@@ -65,22 +65,22 @@ fn a_drained_drive_is_removed_when_its_last_chunk_has_left() {
 }
 
 #[test]
-fn a_drive_moves_with_what_is_on_it() {
+fn drive_moves_to_another_node_with_its_chunks() {
     let (mut lab, bucket) = Lab::formed();
     lab.put(bucket, "a");
     let (drive, to) = (DriveId(0), NodeId(77));
     let moving = |from, to| Operation::MoveDrive(DriveMove { drive, from, to });
-    assert!(refusal(&lab.one(GATE, moving(NODE, to))).is_some(), "nobody knows that node");
+    assert!(refusal(&lab.one(GATE, moving(NODE, to))).is_some(), "the target node is unknown");
     lab.alone(Operation::RegisterNode { node: to, zone: String::new(), drives: Vec::new() });
     let before = lab.get::<DriveRow>(&drive).unwrap();
     assert_eq!(lab.one(GATE, moving(NODE, to)), Outcome::Done);
     assert_eq!(lab.get::<DriveRow>(&drive).unwrap(), DriveRow { node: to, ..before });
-    assert_eq!(refusal(&lab.one(GATE, moving(NODE, to))), Some(&Refusal::Changed), "it is not there any more");
+    assert_eq!(refusal(&lab.one(GATE, moving(NODE, to))), Some(&Refusal::Changed), "the drive has already moved");
     assert_eq!(lab.one(GATE, moving(to, NODE)), Outcome::Done);
 }
 
 #[test]
-fn standard_follows_the_drives_until_the_first_bucket() {
+fn standard_adapts_to_drives_until_first_bucket() {
     let drives = |ids: core::ops::Range<u64>| Operation::RegisterDrives {
         node: NODE,
         drives: ids.map(|id| NewDrive { id: DriveId(id), weight: 1, label: String::new() }).collect(),
@@ -107,7 +107,7 @@ fn standard_follows_the_drives_until_the_first_bucket() {
 }
 
 #[test]
-fn a_run_is_reported_by_a_voter_and_never_taken_back() {
+fn checkpoint_reports_are_monotonic_and_voter_only() {
     let (mut lab, _) = Lab::formed();
     let report = |voter, index| Operation::ReportRun { voter, index: LogIndex(index) };
     assert_eq!(lab.alone(report(VOTER, 3)), Outcome::Done);
@@ -118,7 +118,7 @@ fn a_run_is_reported_by_a_voter_and_never_taken_back() {
 }
 
 #[test]
-fn the_last_key_that_may_do_everything_stays() {
+fn last_root_key_cannot_be_removed() {
     let (mut lab, _) = Lab::formed();
     let put = |id: &str, root| Operation::PutAccessKey { id: id.into(), sealed_secret: vec![7].into(), root };
     let remove = |id: &str| Operation::RemoveAccessKey { id: id.into() };
@@ -126,7 +126,7 @@ fn the_last_key_that_may_do_everything_stays() {
     assert!(is_malformed(&lab.one(GATE, remove("root"))));
     assert_eq!(lab.alone(put("other", true)), Outcome::Done);
     assert_eq!(lab.alone(put("other", false)), Outcome::Done);
-    assert!(lab.get::<AccessKeyRow>(&"other".into()).unwrap().root, "a new secret does not take the right away");
+    assert!(lab.get::<AccessKeyRow>(&"other".into()).unwrap().root, "replacing the secret keeps the root flag");
     assert_eq!(lab.one(GATE, remove("root")), Outcome::Done);
     assert!(is_malformed(&lab.one(GATE, remove("other"))));
     assert!(matches!(refusal(&lab.one(GATE, remove("root"))), Some(Refusal::Unknown { .. })));
@@ -135,7 +135,7 @@ fn the_last_key_that_may_do_everything_stays() {
 }
 
 #[test]
-fn buckets_of_one_entry_have_ids_of_their_own() {
+fn buckets_created_in_one_entry_have_distinct_ids() {
     let (mut lab, first) = Lab::formed();
     let create = |name: &str| Operation::CreateBucket {
         name: BucketName::new(name).unwrap(),
@@ -153,7 +153,7 @@ fn buckets_of_one_entry_have_ids_of_their_own() {
     lab.put(*two, "a");
     assert_eq!(refusal(&lab.one(GATE, Operation::DeleteBucket { id: *two })), Some(&Refusal::BucketNotEmpty));
     assert_eq!(lab.one(GATE, Operation::DeleteBucket { id: *one }), Outcome::Done);
-    // The same name again is another bucket, and a write that was meant for the first does not hit it.
+    // A recreated bucket has a new id, so a write to the old one does not reach it.
     let again = lab.bucket("one");
     assert_ne!(again, *one);
     let stripe = StripeId(lab.write(GATE));
@@ -162,7 +162,7 @@ fn buckets_of_one_entry_have_ids_of_their_own() {
 }
 
 #[test]
-fn versions_are_never_switched_off_again() {
+fn versioning_cannot_be_turned_off() {
     let (mut lab, id) = Lab::formed();
     let set = |versioning| Operation::SetVersioning { id, versioning };
     assert_eq!(lab.one(GATE, set(Versioning::Suspended)), Outcome::Done);
@@ -172,7 +172,7 @@ fn versions_are_never_switched_off_again() {
 }
 
 #[test]
-fn garbage_waits_for_a_majority_of_voters_and_for_every_session() {
+fn garbage_waits_for_voter_majority_and_all_sessions() {
     use crate::rows::session::SessionRow;
     use crate::rows::topology::NodeRow;
     let (mut lab, _) = Lab::formed();
@@ -208,7 +208,7 @@ fn garbage_waits_for_a_majority_of_voters_and_for_every_session() {
         voters(&mut lab, runs);
         assert_eq!(due_until(&lab.rows).unwrap(), LogIndex(passed + 1), "{runs:?}");
     }
-    // A node that does not vote has no say.
+    // Non-voters are ignored.
     let row = NodeRow { zone: String::new(), joined: WallTime(0), voter: None, no_vote_since: None, address: None };
     lab.rows.apply([(NodeRow::key(&NodeId(70)), Some(row.encode()))]);
     voters(&mut lab, &[4]);

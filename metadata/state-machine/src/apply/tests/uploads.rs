@@ -1,4 +1,4 @@
-//! Uploads, one rule at a time: what may happen between a completion's steps, and what no well-behaved gateway proposes.
+//! Multipart uploads: races between the steps of a completion, and invalid operations.
 
 use super::*;
 use crate::operation::{ByteRange, EtagCondition};
@@ -14,7 +14,7 @@ fn newest(lab: &Lab, bucket: BucketId, name: &str) -> ObjectRow {
     lab.get::<ObjectRow>(&(bucket, key(name))).unwrap()
 }
 
-/// An upload of three parts, and a manifest that names all of them.
+/// Creates an upload of three parts and a manifest that lists them.
 fn chosen(lab: &mut Lab, bucket: BucketId, name: &str) -> (UploadId, Vec<ChosenPart>, ManifestId) {
     let upload = lab.upload(bucket, name);
     let parts: Vec<ChosenPart> = [1, 2, 5].iter().map(|&number| lab.part(bucket, name, upload, number)).collect();
@@ -28,7 +28,7 @@ fn choose(lab: &mut Lab, bucket: BucketId, name: &str, upload: UploadId, parts: 
     manifest
 }
 
-/// Takes everything apart that is retiring.
+/// Runs all retirements to completion.
 fn retire_all(lab: &mut Lab) {
     for _ in 0..1000 {
         let uploads = table::<UploadRetirementRow>(lab);
@@ -43,7 +43,7 @@ fn retire_all(lab: &mut Lab) {
             assert_eq!(lab.one(REPAIR, Operation::RetirePage { manifest, page: row.next_page }), Outcome::Done);
         }
     }
-    panic!("a retirement stands still");
+    panic!("retirement makes no progress");
 }
 
 fn table<R: Row>(lab: &Lab) -> Vec<(R::Key, R)> {
@@ -56,22 +56,22 @@ fn table<R: Row>(lab: &Lab) -> Vec<(R::Key, R)> {
     all
 }
 
-/// Nothing refers to any bytes any more.
+/// Asserts that no extents, stripes, manifests or parts remain.
 fn assert_no_bytes(lab: &Lab) {
     let tables =
         [Table::Extent, Table::Stripe, Table::Manifest, Table::ManifestPage, Table::ManifestParts, Table::Part];
     let left: Vec<u8> =
         lab.rows.0.keys().map(|key| key[0]).filter(|at| tables.iter().any(|t| *t as u8 == *at)).collect();
-    assert!(left.is_empty(), "left of tables {left:?}");
+    assert!(left.is_empty(), "rows remain in tables {left:?}");
 }
 
 #[test]
-fn an_upload_becomes_an_object_with_what_was_said_when_it_began() {
+fn completed_object_has_upload_attributes() {
     let (mut lab, bucket) = Lab::formed();
     let (upload, parts, manifest) = chosen(&mut lab, bucket, "a");
     let uploads = lab.get::<BucketUploadsRow>(&bucket).unwrap();
     assert_eq!((uploads.uploads, uploads.bytes), (1, 300));
-    assert_eq!(lab.get::<BucketLedgerRow>(&bucket).unwrap(), BucketLedgerRow::default(), "not an object's bytes yet");
+    assert_eq!(lab.get::<BucketLedgerRow>(&bucket).unwrap(), BucketLedgerRow::default(), "parts are not counted as object bytes");
     let outcome = lab.one(GATE, complete(bucket, "a", upload, manifest, Conditions::default()));
     let row = newest(&lab, bucket, "a");
     assert_eq!(outcome, Outcome::Put { version: row.version, null: true, modified: row.modified });
@@ -80,7 +80,7 @@ fn an_upload_becomes_an_object_with_what_was_said_when_it_began() {
     assert_eq!(attributes.headers.content_type.as_deref(), Some("text/plain"));
     let page = lab.get::<ManifestPartsRow>(&(manifest, 0)).unwrap();
     assert_eq!(page.parts.iter().map(|part| part.number).collect::<Vec<_>>(), [1, 2, 5]);
-    // The upload is found no more, by whatever name.
+    // No operation finds the upload any more.
     let again = [
         complete(bucket, "a", upload, manifest, Conditions::default()),
         abort(bucket, "a", upload),
@@ -93,14 +93,14 @@ fn an_upload_becomes_an_object_with_what_was_said_when_it_began() {
     assert_eq!(lab.get::<BucketUploadsRow>(&bucket), None);
     retire_all(&mut lab);
     assert!(table::<PartRow>(&lab).is_empty());
-    assert_eq!(table::<ExtentRow>(&lab).len(), 3, "the object has them");
+    assert_eq!(table::<ExtentRow>(&lab).len(), 3, "the object still references them");
     lab.one(GATE, delete(bucket, "a"));
     retire_all(&mut lab);
     assert_no_bytes(&lab);
 }
 
 #[test]
-fn of_two_completions_at_once_one_makes_a_version() {
+fn concurrent_completions_create_one_version() {
     let (mut lab, bucket) = Lab::formed();
     let (upload, parts, one) = chosen(&mut lab, bucket, "a");
     let two = choose(&mut lab, bucket, "a", upload, &parts[..2]);
@@ -120,10 +120,10 @@ fn of_two_completions_at_once_one_makes_a_version() {
 }
 
 #[test]
-fn a_part_that_is_put_again_is_never_passed_over_in_silence() {
+fn replaced_part_invalidates_completion() {
     let (mut lab, bucket) = Lab::formed();
     let (upload, mut parts, manifest) = chosen(&mut lab, bucket, "a");
-    // A part that is new changes nothing about those that were chosen.
+    // A new part does not affect the selected ones.
     lab.part(bucket, "a", upload, 7);
     assert_eq!(lab.get::<UploadLedgerRow>(&upload).unwrap().replaced, None);
     let stale = parts[1];
@@ -132,7 +132,7 @@ fn a_part_that_is_put_again_is_never_passed_over_in_silence() {
     assert_eq!(
         refusal(&lab.one(GATE, late)),
         Some(&Refusal::PartChanged { number: 2 }),
-        "its page named the one before"
+        "the manifest lists the replaced part"
     );
     let other = ManifestId(lab.write(GATE));
     let page = parts_page(bucket, "a", upload, other, 0, &[parts[0], stale]);
@@ -147,7 +147,7 @@ fn a_part_that_is_put_again_is_never_passed_over_in_silence() {
 }
 
 #[test]
-fn a_condition_that_does_not_hold_leaves_the_upload_as_it_was() {
+fn failed_precondition_leaves_upload_intact() {
     let (mut lab, bucket) = Lab::formed();
     lab.put(bucket, "a");
     let (upload, _, manifest) = chosen(&mut lab, bucket, "a");
@@ -159,11 +159,11 @@ fn a_condition_that_does_not_hold_leaves_the_upload_as_it_was() {
     assert!(changed.map(|(key, _)| key[0]).all(|at| at == Table::Slot as u8 || at == Table::Session as u8));
     let present = Conditions { if_match: Some(EtagCondition::Any), ..Default::default() };
     let outcome = lab.one(GATE, complete(bucket, "a", upload, manifest, present));
-    assert!(matches!(outcome, Outcome::Put { .. }), "and what was chosen may still be completed");
+    assert!(matches!(outcome, Outcome::Put { .. }), "the same manifest can still be completed");
 }
 
 #[test]
-fn parts_come_in_the_order_of_their_numbers() {
+fn part_numbers_must_ascend() {
     let (mut lab, bucket) = Lab::formed();
     let upload = lab.upload(bucket, "a");
     let parts: Vec<ChosenPart> = (1..=66).map(|number| lab.part(bucket, "a", upload, number)).collect();
@@ -174,7 +174,7 @@ fn parts_come_in_the_order_of_their_numbers() {
     }
     assert_eq!(lab.one(GATE, parts_page(bucket, "a", upload, manifest, 0, &parts[1..65])), Outcome::Done);
     let earlier = parts_page(bucket, "a", upload, manifest, 1, &parts[..1]);
-    assert!(is_malformed(&lab.one(GATE, earlier)), "from page to page too");
+    assert!(is_malformed(&lab.one(GATE, earlier)), "also across pages");
     let same_page = parts_page(bucket, "a", upload, manifest, 0, &parts[65..]);
     assert_eq!(refusal(&lab.one(GATE, same_page)), Some(&Refusal::Changed));
     assert_eq!(lab.one(GATE, parts_page(bucket, "a", upload, manifest, 1, &parts[65..])), Outcome::Done);
@@ -186,29 +186,29 @@ fn parts_come_in_the_order_of_their_numbers() {
 }
 
 #[test]
-fn numbers_and_sizes_that_no_part_has_are_refused() {
+fn invalid_part_number_or_size_is_rejected() {
     let (mut lab, bucket) = Lab::formed();
     let upload = lab.upload(bucket, "a");
     let empty = || NewContent::Extents(vec![]);
     for number in [0, 10_001] {
         assert!(is_malformed(&lab.one(GATE, put_part(bucket, "a", upload, number, 0, empty()))));
     }
-    assert!(is_malformed(&lab.one(GATE, put_part(bucket, "a", upload, 1, 1, empty()))), "not the size of its bytes");
+    assert!(is_malformed(&lab.one(GATE, put_part(bucket, "a", upload, 1, 1, empty()))), "the size does not match the content");
     assert!(is_malformed(&lab.one(GATE, put_part(bucket, "a", upload, 1, (5 << 30) + 1, empty()))));
     let mut long = put_part(bucket, "a", upload, 1, 0, empty());
     let Operation::PutPart { checksum, .. } = &mut long else { unreachable!() };
     *checksum = Some(Checksum { kind: ChecksumKind::Sha256, digest: vec![0; 65], parts: None });
     assert!(is_malformed(&lab.one(GATE, long)));
     let elsewhere = put_part(bucket, "b", upload, 1, 0, empty());
-    assert_eq!(refusal(&lab.one(GATE, elsewhere)), Some(&Refusal::NoSuchUpload), "it is of another key");
+    assert_eq!(refusal(&lab.one(GATE, elsewhere)), Some(&Refusal::NoSuchUpload), "the upload belongs to another key");
     for number in [1, 10_000] {
         let put = put_part(bucket, "a", upload, number, 0, empty());
-        assert!(matches!(lab.one(GATE, put), Outcome::PartPut { .. }), "an empty part is one");
+        assert!(matches!(lab.one(GATE, put), Outcome::PartPut { .. }), "an empty part is valid");
     }
 }
 
 #[test]
-fn a_manifest_of_parts_is_of_one_upload_and_of_nothing_else() {
+fn parts_manifest_belongs_to_one_upload() {
     let (mut lab, bucket) = Lab::formed();
     let (upload, parts, manifest) = chosen(&mut lab, bucket, "a");
     let (other, others, of_other) = chosen(&mut lab, bucket, "b");
@@ -234,18 +234,18 @@ fn a_manifest_of_parts_is_of_one_upload_and_of_nothing_else() {
             ],
         ),
     );
-    assert_eq!(refusal(&outcomes[1]), Some(&Refusal::Changed), "extents behind parts");
+    assert_eq!(refusal(&outcomes[1]), Some(&Refusal::Changed), "extents after parts");
     assert_eq!(outcomes[2], Outcome::Done);
-    assert_eq!(refusal(&outcomes[3]), Some(&Refusal::Changed), "parts behind extents");
+    assert_eq!(refusal(&outcomes[3]), Some(&Refusal::Changed), "parts after extents");
     assert!(matches!(refusal(&outcomes[4]), Some(Refusal::Depends)), "{outcomes:?}");
     let of_extents = complete(bucket, "a", upload, extents, Conditions::default());
     assert!(is_malformed(&lab.one(GATE, of_extents)), "a manifest of extents");
     let whole = NewContent::Shared { bucket, key: key("a"), version: others[0].version, range: None };
-    assert!(is_malformed(&lab.one(GATE, put_part(bucket, "a", upload, 1, 0, whole))), "a part names its range");
+    assert!(is_malformed(&lab.one(GATE, put_part(bucket, "a", upload, 1, 0, whole))), "a copied part needs a range");
 }
 
 #[test]
-fn an_abort_in_the_middle_of_a_completion_leaves_nothing() {
+fn abort_during_completion_leaks_nothing() {
     let (mut lab, bucket) = Lab::formed();
     let (upload, parts, manifest) = chosen(&mut lab, bucket, "a");
     assert_eq!(lab.one(GATE, abort(bucket, "a", upload)), Outcome::Done);
@@ -254,17 +254,17 @@ fn an_abort_in_the_middle_of_a_completion_leaves_nothing() {
     let put = complete(bucket, "a", upload, manifest, Conditions::default());
     assert_eq!(refusal(&lab.one(GATE, put)), Some(&Refusal::NoSuchUpload));
     assert_eq!(table::<UploadRow>(&lab).len(), 0);
-    // What the completion had counted is there until it gives up.
+    // The manifest keeps its references until it is abandoned.
     retire_all(&mut lab);
     assert_eq!(table::<ExtentRow>(&lab).len(), 3);
     assert_eq!(lab.one(GATE, Operation::AbandonManifest { manifest, session: GATE }), Outcome::Done);
     retire_all(&mut lab);
     assert_no_bytes(&lab);
-    assert!(refusal(&lab.one(REPAIR, Operation::RetireUpload { upload })).is_some(), "it is gone");
+    assert!(refusal(&lab.one(REPAIR, Operation::RetireUpload { upload })).is_some(), "the retirement is finished");
 }
 
 #[test]
-fn an_upload_outlives_the_session_that_would_complete_it() {
+fn upload_survives_end_of_completing_session() {
     let (mut lab, bucket) = Lab::formed();
     let (upload, parts, manifest) = chosen(&mut lab, bucket, "a");
     assert_eq!(lab.one(GATE, Operation::EndSession { id: GATE, last_renewal: None }), Outcome::Done);
@@ -272,7 +272,7 @@ fn an_upload_outlives_the_session_that_would_complete_it() {
     assert_eq!(refusal(&lab.one(REPAIR, late)), Some(&Refusal::SessionEnded));
     assert_eq!(lab.one(REPAIR, Operation::AbandonManifest { manifest, session: REPAIR }), Outcome::Done);
     retire_all(&mut lab);
-    assert_eq!(table::<PartRow>(&lab).len(), 3, "the upload is as it was");
+    assert_eq!(table::<PartRow>(&lab).len(), 3, "the upload is unchanged");
     let manifest = ManifestId(lab.write(REPAIR));
     assert_eq!(lab.one(REPAIR, parts_page(bucket, "a", upload, manifest, 0, &parts)), Outcome::Done);
     let put = complete(bucket, "a", upload, manifest, Conditions::default());
@@ -280,7 +280,7 @@ fn an_upload_outlives_the_session_that_would_complete_it() {
 }
 
 #[test]
-fn a_write_below_its_sessions_mark_fills_no_manifest() {
+fn stale_write_cannot_extend_or_complete_manifest() {
     let (mut lab, bucket) = Lab::formed();
     let (upload, parts, manifest) = chosen(&mut lab, bucket, "a");
     lab.renew(GATE, manifest.0.counter + 1);
@@ -292,7 +292,7 @@ fn a_write_below_its_sessions_mark_fills_no_manifest() {
 }
 
 #[test]
-fn a_source_that_goes_between_two_pages_of_a_copy_is_noticed() {
+fn source_deleted_during_copy_is_detected() {
     let (mut lab, bucket) = Lab::formed();
     let (manifest, stripe) = (ManifestId(lab.write(GATE)), StripeId(lab.write(GATE)));
     let extents = (0..20).map(|ordinal| in_stripe(stripe, ordinal)).collect();
@@ -310,20 +310,20 @@ fn a_source_that_goes_between_two_pages_of_a_copy_is_noticed() {
     let range = Some(ByteRange { from: 0, length: 1000 });
     let in_row = NewContent::Shared { bucket, key: key("long"), version, range };
     let put = put_with(bucket, "b", 1000, in_row, Conditions::default());
-    assert_eq!(refusal(&lab.one(GATE, put)), Some(&Refusal::TooLarge), "ten extents are more than a row names");
+    assert_eq!(refusal(&lab.one(GATE, put)), Some(&Refusal::TooLarge), "ten extents do not fit in a version row");
     assert_eq!(lab.one(GATE, shared(0, 50, 1000)), Outcome::Done);
-    assert_eq!(refusal(&lab.one(GATE, shared(0, 50, 1000))), Some(&Refusal::Changed), "the page is there");
+    assert_eq!(refusal(&lab.one(GATE, shared(0, 50, 1000))), Some(&Refusal::Changed), "the page already exists");
     lab.one(GATE, delete(bucket, "long"));
-    assert_eq!(refusal(&lab.one(GATE, shared(1, 1050, 500))), Some(&Refusal::Changed), "the source has gone");
+    assert_eq!(refusal(&lab.one(GATE, shared(1, 1050, 500))), Some(&Refusal::Changed), "the source was deleted");
     retire_all(&mut lab);
-    assert_eq!(table::<ExtentRow>(&lab).len(), 11, "what was copied until then is still named");
+    assert_eq!(table::<ExtentRow>(&lab).len(), 11, "the copied extents are still referenced");
     assert_eq!(lab.one(GATE, Operation::AbandonManifest { manifest: copy, session: GATE }), Outcome::Done);
     retire_all(&mut lab);
     assert_no_bytes(&lab);
 }
 
 #[test]
-fn an_object_may_be_the_source_of_its_own_parts() {
+fn object_can_be_source_of_its_own_parts() {
     let (mut lab, bucket) = Lab::formed();
     let (_, extent) = lab.put(bucket, "a");
     let version = newest(&lab, bucket, "a").version;
@@ -336,7 +336,7 @@ fn an_object_may_be_the_source_of_its_own_parts() {
         assert!(matches!(lab.one(GATE, put), Outcome::PartPut { .. }));
         parts.push(ChosenPart { number, version: VersionId { index: lab.index, ordinal: 0 } });
     }
-    // A part in place of one with the same bytes: they are counted before they are released.
+    // A part replaced by the same data acquires its references before the old ones are released.
     let again = put_part(bucket, "a", upload, 2, 60, share(0));
     assert!(matches!(lab.one(GATE, again), Outcome::PartPut { .. }));
     parts[1].version.index = lab.index;
@@ -352,7 +352,7 @@ fn an_object_may_be_the_source_of_its_own_parts() {
 }
 
 #[test]
-fn a_bucket_goes_without_its_configuration_and_not_with_an_upload() {
+fn bucket_deletion_removes_config_and_is_blocked_by_uploads() {
     let (mut lab, bucket) = Lab::formed();
     let config = |length: usize| BucketConfig::Tags(vec![("k".into(), "v".repeat(length))]);
     let put = |config| Operation::PutBucketConfig { id: bucket, config };
@@ -365,7 +365,7 @@ fn a_bucket_goes_without_its_configuration_and_not_with_an_upload() {
     let remove = || Operation::DeleteBucket { id: bucket };
     assert_eq!(refusal(&lab.one(GATE, remove())), Some(&Refusal::BucketNotEmpty));
     assert_eq!(lab.one(GATE, abort(bucket, "a", upload)), Outcome::Done);
-    assert_eq!(lab.one(GATE, remove()), Outcome::Done, "what is being taken away holds nothing up");
+    assert_eq!(lab.one(GATE, remove()), Outcome::Done, "a retiring upload does not block deletion");
     assert!(lab.get::<BucketRow>(&bucket).is_none());
     assert!(table::<BucketConfigRow>(&lab).is_empty());
     retire_all(&mut lab);
@@ -380,9 +380,9 @@ fn a_bucket_goes_without_its_configuration_and_not_with_an_upload() {
 }
 
 #[test]
-fn whatever_can_be_begun_can_be_completed() {
+fn every_accepted_upload_can_be_completed() {
     let (mut lab, bucket) = Lab::formed();
-    // The longest metadata that an upload may begin with, found by trying.
+    // Binary search for the longest metadata that `CreateUpload` accepts.
     let with = |length: usize| {
         let mut create = create(bucket, "a");
         let Operation::CreateUpload { metadata, .. } = &mut create else { unreachable!() };
@@ -398,13 +398,13 @@ fn whatever_can_be_begun_can_be_completed() {
             _ => fails = middle,
         }
     }
-    let Outcome::UploadCreated(upload) = lab.one(GATE, with(fits)) else { panic!("it fitted before") };
+    let Outcome::UploadCreated(upload) = lab.one(GATE, with(fits)) else { panic!("this length was accepted before") };
     let part = lab.part(bucket, "a", upload, 1);
     let manifest = choose(&mut lab, bucket, "a", upload, &[part]);
     let mut put = complete(bucket, "a", upload, manifest, Conditions::default());
     let Operation::CompleteUpload { checksum, .. } = &mut put else { unreachable!() };
     *checksum = Some(Checksum { kind: ChecksumKind::Sha256, digest: vec![1; 65], parts: Some(1) });
-    assert!(is_malformed(&lab.one(GATE, put.clone())), "longer than any digest");
+    assert!(is_malformed(&lab.one(GATE, put.clone())), "the digest is too long");
     let Operation::CompleteUpload { checksum, .. } = &mut put else { unreachable!() };
     *checksum = Some(Checksum { kind: ChecksumKind::Sha256, digest: vec![1; 64], parts: Some(1) });
     assert!(matches!(lab.one(GATE, put), Outcome::Put { .. }));
@@ -435,5 +435,5 @@ fn tags_belong_to_a_version() {
     let before = newest(&lab, bucket, "a");
     assert!(matches!(lab.one(GATE, set(VersionChoice::Newest, Some("new"))), Outcome::Amended { .. }));
     let after = newest(&lab, bucket, "a");
-    assert_eq!((after.version, after.modified), (before.version, before.modified), "it is no new version");
+    assert_eq!((after.version, after.modified), (before.version, before.modified), "tagging creates no new version");
 }

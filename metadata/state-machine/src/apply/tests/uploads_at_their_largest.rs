@@ -1,5 +1,5 @@
-//! The longest object that S3 promises, in as many parts as it may have, by arithmetic: no operation touches more than
-//! invariant 13 allows, and a retirement never stands still.
+//! At the S3 size and part limits, every operation stays within its budget (invariant 13) and every retirement makes
+//! progress.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -15,7 +15,7 @@ use crate::rows::object::{Content, ExtentRange, ObjectRow};
 use crate::rows::stripe::{StripeLiveRow, StripeRow};
 use crate::rows::upload::{BucketUploadsRow, PartRow, UploadLedgerRow, UploadRetirementRow};
 
-/// What some operations cost: how many there were, and the most rows and bytes of one.
+/// The number of operations, and the maximum rows and bytes of any one.
 #[derive(Debug, Default, Clone, Copy)]
 struct Cost {
     operations: usize,
@@ -38,7 +38,7 @@ fn put<R: Row>(lab: &mut Lab, key: &R::Key, row: R) {
     lab.rows.apply([(R::key(key), Some(row.encode()))]);
 }
 
-/// Takes apart whatever is retiring; says what that cost.
+/// Runs all retirements to completion and returns their cost.
 fn retire_all(lab: &mut Lab) -> Cost {
     let mut cost = Cost::default();
     loop {
@@ -62,12 +62,12 @@ fn retire_all(lab: &mut Lab) -> Cost {
         for (manifest, page) in manifests {
             cost.run(lab, Operation::RetirePage { manifest, page });
         }
-        assert!(cost.operations < 50_000, "a retirement stands still");
+        assert!(cost.operations < 50_000, "retirement makes no progress");
     }
 }
 
-/// Rows as 10,000 uploaded parts leave them, 5 TiB in all: each part has a manifest of some 33 extents. So that the rows
-/// fit a test, all of them are ranges of one extent, which a copy of ranges may well make.
+/// Fabricates the rows of a 5 TiB upload with 10,000 parts, each with a manifest of about 33 ranges. To keep the test
+/// small, all ranges reference one extent, as range copies could.
 fn five_tebibytes(lab: &mut Lab, bucket: BucketId) -> (UploadId, Vec<ChosenPart>) {
     let (stripe, extent) = lab.put(bucket, "source");
     let upload = lab.upload(bucket, "a");
@@ -104,7 +104,7 @@ fn five_tebibytes(lab: &mut Lab, bucket: BucketId) -> (UploadId, Vec<ChosenPart>
     put(lab, &extent, ExtentRow { references, length, ..ledger });
     put(lab, &upload, UploadLedgerRow { parts: PARTS_MAX, bytes: OBJECT_BYTES_MAX, replaced: None });
     put(lab, &bucket, BucketUploadsRow { uploads: 1, bytes: OBJECT_BYTES_MAX, parts: PARTS_MAX.into() });
-    // The object that lent its extent has grown with it.
+    // Adjust the source object to the enlarged extent.
     let name = (bucket, key("source"));
     let mut source = lab.get::<ObjectRow>(&name).unwrap();
     let crate::rows::object::VersionKind::Object { attributes, content } = &mut source.kind else { unreachable!() };
@@ -117,7 +117,7 @@ fn five_tebibytes(lab: &mut Lab, bucket: BucketId) -> (UploadId, Vec<ChosenPart>
 }
 
 #[test]
-fn ten_thousand_parts_and_five_tebibytes_go_in_bounded_steps() {
+fn largest_upload_is_processed_in_bounded_steps() {
     let (mut lab, bucket) = Lab::formed();
     let (upload, parts) = five_tebibytes(&mut lab, bucket);
     let began = std::time::Instant::now();
@@ -133,7 +133,7 @@ fn ten_thousand_parts_and_five_tebibytes_go_in_bounded_steps() {
     lab.check();
     let row = lab.get::<ObjectRow>(&(bucket, key("a"))).unwrap();
     assert_eq!(row.object().unwrap().0.size, OBJECT_BYTES_MAX);
-    // A range in the middle is copied without a walk over what stands before it.
+    // Copying a range from the middle does not scan the preceding pages.
     let mut copies = Cost::default();
     let copy = ManifestId(lab.write(GATE));
     for page in 0..4 {
@@ -145,7 +145,7 @@ fn ten_thousand_parts_and_five_tebibytes_go_in_bounded_steps() {
     let of_copies = retire_all(&mut lab);
     lab.check();
     assert!(lab.get::<UploadRetirementRow>(&upload).is_none());
-    assert!(!lab.rows.0.keys().any(|key| key[0] == Table::Part as u8), "the upload is gone by then");
+    assert!(!lab.rows.0.keys().any(|key| key[0] == Table::Part as u8), "the upload is fully retired");
     let mut deletion = Cost::default();
     deletion.run(&mut lab, delete(bucket, "a"));
     let retired = retire_all(&mut lab);
@@ -157,9 +157,9 @@ fn ten_thousand_parts_and_five_tebibytes_go_in_bounded_steps() {
     println!("upload and copies retired {of_copies:?}; deletion {deletion:?}, retired {retired:?}");
 }
 
-/// A page of parts that is as heavy as it may be: eight extents a part, each in a stripe of its own on 32 drives.
+/// The largest possible page: eight extents per part, each in its own stripe on 32 drives.
 #[test]
-fn the_heaviest_page_of_parts_is_added_in_one_step_and_goes_in_several() {
+fn largest_parts_page_is_added_in_one_step_and_retired_in_several() {
     let (mut lab, bucket) = Lab::formed();
     let drives = (DRIVES..32).map(|id| NewDrive { id: DriveId(id), weight: 1, label: String::new() }).collect();
     assert_eq!(lab.one(REPAIR, Operation::RegisterDrives { node: NODE, drives }), Outcome::Done);
@@ -189,7 +189,7 @@ fn the_heaviest_page_of_parts_is_added_in_one_step_and_goes_in_several() {
     let (mut added, manifest) = (Cost::default(), ManifestId(lab.write(GATE)));
     added.run(&mut lab, parts_page(bucket, "a", upload, manifest, 0, &parts));
     lab.check();
-    // The other way round, the page takes the stripes with it, and stops inside parts.
+    // If the upload is retired first, retiring the page drops the stripes and must stop inside parts.
     let mut other = lab.clone();
     Cost::default().run(&mut other, abort(bucket, "a", upload));
     assert_eq!(retire_all(&mut other).operations, 1);
@@ -198,13 +198,13 @@ fn the_heaviest_page_of_parts_is_added_in_one_step_and_goes_in_several() {
     while other.get::<RetirementRow>(&manifest).is_some() {
         page.run(&mut other, Operation::RetirePage { manifest, page: 0 });
         other.check();
-        assert!(page.operations < 100, "a retirement stands still");
+        assert!(page.operations < 100, "retirement makes no progress");
     }
     assert!(page.operations > 1, "{page:?}");
     assert!(!other.rows.0.keys().any(|key| key[0] == Table::Stripe as u8));
     let mut given_up = Cost::default();
     given_up.run(&mut lab, Operation::AbandonManifest { manifest, session: GATE });
-    // Every extent has two references: the first one to go is cheap, the second takes the stripes with it.
+    // Each extent has two references. Releasing the first is cheap; releasing the second drops the stripe.
     let first = retire_all(&mut lab);
     lab.check();
     given_up.run(&mut lab, abort(bucket, "a", upload));
@@ -215,12 +215,12 @@ fn the_heaviest_page_of_parts_is_added_in_one_step_and_goes_in_several() {
     }
     assert!(!lab.rows.0.keys().any(|key| [Table::Stripe, Table::Part].iter().any(|at| *at as u8 == key[0])));
     assert!(last.operations > 1, "{last:?}");
-    println!("added {added:?}, given up {first:?}, the upload taken away {last:?}, the page taken away {page:?}");
+    println!("added {added:?}, abandoned {first:?}, upload retired {last:?}, page retired {page:?}");
 }
 
-/// Bytes that stand in rows are written again with each reference that goes, which makes a step the heavier.
+/// Each released reference rewrites an inline extent's data, which makes steps more expensive.
 #[test]
-fn bytes_in_rows_that_are_shared_go_in_steps_too() {
+fn shared_inline_extents_are_retired_in_steps() {
     let (mut lab, bucket) = Lab::formed();
     let here = |write, ordinal| NewExtent {
         id: ExtentId { write, ordinal },
@@ -230,11 +230,11 @@ fn bytes_in_rows_that_are_shared_go_in_steps_too() {
     let write = lab.write(GATE);
     let too_much = NewContent::Extents((0..2).map(|ordinal| here(write, ordinal)).collect());
     let put = put_with(bucket, "a", 2 * 65_536, too_much, Conditions::default());
-    assert!(is_malformed(&lab.one(GATE, put)), "more than one operation could surely release");
+    assert!(is_malformed(&lab.one(GATE, put)), "too much inline data to release in one operation");
     let manifest = ManifestId(lab.write(GATE));
     let nobodys = page(manifest, 0, vec![here(lab.write(GATE), 0)]);
-    assert!(is_malformed(&lab.one(GATE, nobodys)), "a rewrite could not say whose they are");
-    // Every extent is named twice: by its part, and by a page of parts.
+    assert!(is_malformed(&lab.one(GATE, nobodys)), "inline extents need an owner");
+    // Each extent is referenced by its part and by a page of parts.
     let upload = lab.upload(bucket, "a");
     let parts: Vec<ChosenPart> = (1..=21).map(|number| lab.part_here(bucket, "a", upload, number, 65_536)).collect();
     for (number, parts) in (0..).zip(parts.chunks(7)) {
@@ -266,7 +266,7 @@ fn bytes_in_rows_that_are_shared_go_in_steps_too() {
     assert!(!lab.rows.0.keys().any(|key| key[0] == Table::Extent as u8), "{cost:?}");
 }
 
-/// Counts the rows that scans pass.
+/// Counts the rows that scans visit.
 struct Counting<'a>(&'a MapRows, Cell<usize>);
 
 impl RowSource for Counting<'_> {
@@ -288,7 +288,7 @@ impl RowSource for Counting<'_> {
 }
 
 #[test]
-fn a_retirement_does_not_walk_over_what_went_before() {
+fn retirement_does_not_rescan_deleted_parts() {
     let (mut lab, bucket) = Lab::formed();
     let upload = lab.upload(bucket, "a");
     let extent = lab.put(bucket, "source").1;
@@ -310,7 +310,7 @@ fn a_retirement_does_not_walk_over_what_went_before() {
     put(&mut lab, &bucket, BucketUploadsRow { uploads: 1, bytes, parts: count.into() });
     lab.check();
     lab.one(GATE, abort(bucket, "a", upload));
-    // All steps in one entry, where what went is still in the rows below.
+    // Run all steps in one entry, so that the deleted parts are still in the base rows.
     let request = Some(lab.request(REPAIR));
     let operations = vec![Operation::RetireUpload { upload }; 12];
     let proposals = vec![Proposal { request, operations, authors: None }];
@@ -320,7 +320,7 @@ fn a_retirement_does_not_walk_over_what_went_before() {
     let passed = rows.1.get();
     let done = applied.outcomes[0].iter().filter(|outcome| **outcome == Outcome::Done).count();
     assert!(done > 2 && done < 12, "{done} steps");
-    assert!(passed <= 2 * usize::from(count), "{passed} rows passed for {count} parts");
+    assert!(passed <= 2 * usize::from(count), "{passed} rows visited for {count} parts");
     lab.rows.apply(applied.effects);
     lab.check();
     assert_eq!(lab.get::<ExtentRow>(&extent).unwrap().references, 1);

@@ -1,7 +1,7 @@
-//! The model's uploads: lists of parts, each a list of bytes. Also ranges that are copied, tags and configurations.
+//! The model of multipart uploads, range copies, tags and configurations.
 //!
-//! A completion takes two steps here as it does in a gateway, and anything may happen between them: the upload is aborted
-//! or completed by another, a part is put again, a page names a part that is not there any more.
+//! As in a gateway, a completion takes two steps. Between them the upload may be aborted or completed, or a part may be
+//! replaced.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,6 @@ use crate::operation::{ByteRange, ChosenPart};
 use crate::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use crate::rows::upload::{PartRow, ReplacingPart, UploadLedgerRow, UploadRow};
 
-/// The numbers that parts have here.
 const NUMBERS: [u16; 5] = [1, 2, 3, 70, 10_000];
 
 #[derive(Debug, Clone)]
@@ -24,20 +23,20 @@ pub(super) enum Client {
         bytes: Bytes,
     },
     Abort(usize),
-    /// Fills a manifest with some of the parts, so many a page.
+    /// Builds a manifest from a subset of the parts.
     Choose {
         upload: usize,
         numbers: u8,
         a_page: usize,
         stale: bool,
     },
-    /// Completes what was chosen earlier.
+    /// Completes an upload with a manifest built earlier.
     Complete {
         chosen: usize,
         condition: Condition,
     },
     GiveUp(usize),
-    /// Copies bytes from a number on, at most so many.
+    /// Copies up to `length` bytes from offset `at`.
     CopyRange {
         from: usize,
         nth: usize,
@@ -45,7 +44,7 @@ pub(super) enum Client {
         length: u64,
         to: usize,
     },
-    /// The same through a manifest, in pages of so many bytes.
+    /// Like `CopyRange`, through a manifest with `step` bytes per page.
     CopyLong {
         from: usize,
         nth: usize,
@@ -62,7 +61,6 @@ pub(super) enum Client {
     Configure(Option<u8>),
 }
 
-/// What a part consists of.
 #[derive(Debug, Clone)]
 pub(super) enum Bytes {
     Here,
@@ -106,7 +104,7 @@ struct Part {
     bytes: Vec<ExtentRange>,
 }
 
-/// A manifest that names parts and that no version refers to yet.
+/// A pending manifest of parts.
 #[derive(Debug, Clone)]
 struct Chosen {
     upload: UploadId,
@@ -118,7 +116,7 @@ struct Chosen {
 
 pub(super) fn client() -> impl Strategy<Value = Client> {
     let (key, nth, at, length) = (0..KEYS.len(), 0usize..3, 0u64..1200, 1u64..1500);
-    // Mostly the first one of what there is, so that several things happen to one upload.
+    // Prefer the first upload, so that several operations affect the same one.
     let upload = || prop_oneof![5 => Just(0usize), 1 => 1usize..4];
     let number = prop_oneof![2 => 0usize..2, 1 => 0..NUMBERS.len()];
     let bytes = prop_oneof![
@@ -149,7 +147,7 @@ pub(super) fn client() -> impl Strategy<Value = Client> {
     ]
 }
 
-/// These bytes of something: looked for one by one.
+/// A byte-by-byte reference implementation of range slicing.
 fn slice(ranges: &[ExtentRange], from: u64, length: u64) -> Vec<ExtentRange> {
     let mut found: Vec<ExtentRange> = Vec::new();
     let mut at = 0;
@@ -167,7 +165,7 @@ fn slice(ranges: &[ExtentRange], from: u64, length: u64) -> Vec<ExtentRange> {
 }
 
 impl Model {
-    /// A version that is there, and a range inside it; none where it has no bytes.
+    /// Selects an existing version and a range within it; `None` if it has no data.
     fn source(
         &self,
         from: usize,
@@ -183,7 +181,7 @@ impl Model {
         (length > 0).then(|| (version.id, range, slice(&object.bytes, from, length)))
     }
 
-    /// What a client asks for, and what it must be answered.
+    /// Returns a client's operations and their expected outcomes.
     pub(super) fn ask_parts(&mut self, client: &Client, ordinal: u16) -> (Vec<Operation>, Vec<Outcome>) {
         let index = LogIndex(self.lab.index.0 + 1);
         let id = |nth: usize| VersionId { index, ordinal: ordinal + nth as u16 };
@@ -199,7 +197,7 @@ impl Model {
                 let Some((upload, of)) = self.nth_upload(*nth) else { return (vec![], vec![]) };
                 self.uploads.open.remove(&upload);
                 let abort = Operation::AbortUpload { bucket, key: key(KEYS[of.key]), upload };
-                // The second one finds nothing.
+                // The second abort finds no upload.
                 (vec![abort.clone(), abort], vec![Outcome::Done, Outcome::Refused(Refusal::NoSuchUpload)])
             }
             Client::Choose { upload, numbers, a_page, stale } => {
@@ -269,7 +267,7 @@ impl Model {
                 let content = NewContent::Manifest(manifest);
                 operations.push(put_with(bucket, KEYS[*to], whole.length, content, Conditions::default()));
                 let mut answers = vec![Outcome::Done; operations.len() - 1];
-                // Each page cuts the ranges that lie across its ends.
+                // Ranges are split at page boundaries.
                 let pieces = (0..whole.length).step_by(*step as usize).flat_map(|begin| slice(&bytes, begin, *step));
                 answers.push(self.put(*to, id(operations.len() - 1), Object::of(pieces.collect())));
                 (operations, answers)
@@ -296,7 +294,7 @@ impl Model {
         let Some((upload, of)) = self.nth_upload(upload) else { return (vec![], vec![]) };
         let (bucket, name) = (self.bucket, KEYS[of.key]);
         let stripe = StripeId(self.lab.write(GATE));
-        // What comes before the part in its proposal, what it consists of, and its bytes.
+        // The operations that precede `PutPart`, the part's content, and its expected ranges.
         let (mut before, content, bytes) = match bytes {
             Bytes::Empty => (vec![], NewContent::Extents(vec![]), vec![]),
             Bytes::Here => {
@@ -345,7 +343,7 @@ impl Model {
         (before, answers)
     }
 
-    /// What a completion is answered, and what becomes of it.
+    /// Applies a completion to the model and returns its expected outcome.
     fn completed(&mut self, chosen: &Chosen, condition: Condition, id: VersionId) -> Outcome {
         let Some(upload) = self.uploads.open.get(&chosen.upload) else {
             return Outcome::Refused(Refusal::NoSuchUpload);
@@ -359,7 +357,7 @@ impl Model {
             return Outcome::Refused(refusal);
         }
         for (number, part) in &chosen.parts {
-            assert_eq!(upload.parts.get(number), Some(part), "what is completed is what is there");
+            assert_eq!(upload.parts.get(number), Some(part), "a completion uses the current parts");
         }
         self.uploads.open.remove(&chosen.upload);
         self.uploads.chosen.retain(|other| other.manifest != chosen.manifest);
@@ -400,7 +398,7 @@ impl Model {
         (vec![set], vec![answer])
     }
 
-    /// The rows show the uploads that the model knows, with all their parts.
+    /// Asserts that the rows contain exactly the model's uploads and parts.
     pub(super) fn compare_uploads(&self) {
         let rows = &self.lab.rows;
         let open: BTreeMap<UploadId, ObjectKey> =
@@ -421,7 +419,7 @@ impl Model {
         assert_eq!(config, self.uploads.config);
     }
 
-    /// Ends everything that is under way. A bucket with uploads stays.
+    /// Aborts all uploads, checking that they block bucket deletion.
     pub(super) fn end_uploads(&mut self) {
         for chosen in core::mem::take(&mut self.uploads.chosen) {
             let abandon = Operation::AbandonManifest { manifest: chosen.manifest, session: GATE };
