@@ -48,7 +48,7 @@ pub enum ProposeError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "metadata is read-only: writes need {copies} drives of the operation log and too few are present; \
-     restore the missing drives and restart: {}",
+     restore the missing ones and restart. Missing drives: {}",
     list(missing)
 )]
 pub struct Covered {

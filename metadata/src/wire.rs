@@ -113,12 +113,12 @@ pub(crate) fn cut<M: Message>(
         pieces.push(payload.slice(at..end));
         at = end;
     }
-    if at == payload.len() { Ok(pieces) } else { Err(M::malformed("bytes behind its payload")) }
+    if at == payload.len() { Ok(pieces) } else { Err(M::malformed("trailing bytes after the payload")) }
 }
 
-/// A length that a payload can have.
+/// The length of a payload piece, as stored in a header.
 pub(crate) fn length(piece: &Bytes) -> u32 {
-    u32::try_from(piece.len()).expect("pieces are bounded")
+    u32::try_from(piece.len()).expect("piece sizes are bounded")
 }
 
 #[cfg(test)]
@@ -138,14 +138,14 @@ mod tests {
     }
 
     #[test]
-    fn a_message_comes_back_with_its_payload_and_nothing_else_is_taken_for_one() {
+    fn message_round_trips_and_malformed_input_is_rejected() {
         let pieces = [Bytes::from_static(b"abc"), Bytes::new(), Bytes::from_static(b"de")];
         let sample = Sample { number: 7, lengths: pieces.iter().map(length).collect() };
         let body = sample.to_body_with(&pieces);
         let (head, payload) = Sample::from_body_with(&body).unwrap();
         assert_eq!(cut::<Sample>(&payload, head.lengths.clone()).unwrap(), pieces);
         assert_eq!(head, sample);
-        assert!(Sample::from_body(&body).is_err(), "a payload that nobody reads");
+        assert!(Sample::from_body(&body).is_err(), "unexpected payload");
         for end in 0..body.len() {
             let short = body.slice(..end);
             let read = Sample::from_body_with(&short).and_then(|(head, rest)| cut::<Sample>(&rest, head.lengths));

@@ -1,14 +1,13 @@
-//! What the leader asks all members, now and then: which version of the state machine's function they know, what their
-//! clocks say, and what their rows came to. From the first follows when entries may be of a later version, from the second by what
-//! locks end; the third shows that all have the same rows.
+//! The leader periodically probes every member for its supported state machine version, its clock and its state hash.
 //!
 //! ```text
-//! leader --About--> every member --(version, clock, rows)--> all know a later version?   RaiseFunction
-//!                                                            a majority's clocks agree?  the calendar follows them
-//!                                                            other rows at one entry?    it is said who has them
+//! leader --Probe--> every member --(version, clock, hash)--> all support a newer version?  propose the upgrade
+//!                                                            a majority of clocks agree?   advance the confirmed time
+//!                                                            a hash differs?               report the divergence
 //! ```
-//! A member that runs an older release, or is away, holds the version back until it is back, or dismissed. Nobody is asked
-//! before an entry is written: a member of an older release that comes later stops at the first entry that it does not know.
+//! A member that runs an older release or is unreachable blocks an upgrade until it is upgraded, returns or is removed.
+//! Members are not consulted for each entry: an older release that joins later stops at the first entry that it does
+//! not support.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -26,40 +25,36 @@ use crate::peers::{PeerCall, PeerError};
 use crate::raft::MemberStatus;
 use crate::wire::Message;
 
-/// How often the leader asks.
 const ASK_EVERY: Duration = Duration::from_secs(10);
 
-/// How long it waits for an answer. What a clock said longer ago than that is no use.
+/// Timeout for a probe. An older clock reading would be useless.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The question for what a member says of itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 struct Question {
-    /// The member that is meant.
+    /// The target member.
     #[n(0)]
     to: u64,
 }
 
 impl Message for Question {
-    const WHAT: &'static str = "question about a member";
+    const WHAT: &'static str = "probe request";
 }
 
-/// What it says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 struct About {
-    /// The latest version of the function that it applies entries of.
+    /// The newest state machine version that the member supports.
     #[n(0)]
     function: u8,
-    /// What its clock says.
     #[n(1)]
     wall: WallTime,
-    /// What its rows came to; none where it has not applied enough since it started, and in earlier releases.
+    /// Its latest state hash sample. `None` if it has not reached a sample point since startup.
     #[n(2)]
     rows: Option<Landmark>,
 }
 
 impl Message for About {
-    const WHAT: &'static str = "answer about a member";
+    const WHAT: &'static str = "probe response";
 }
 
 impl About {
@@ -68,14 +63,14 @@ impl About {
     }
 }
 
-/// Answers another member.
+/// Handles a probe from the leader.
 pub(crate) fn answer(node: &Node, body: &Bytes) -> Result<Bytes, PeerError> {
     let question = Question::from_body(body).map_err(|error| PeerError::Refused(error.to_string()))?;
     node.raft.check_meant(question.to)?;
     Ok(About::this(node).to_body())
 }
 
-/// Asks, whenever this node leads.
+/// Probes all members whenever this node is the leader.
 pub(crate) async fn ask_members(node: Arc<Node>) {
     let stopping = node.tasks.stopping();
     let mut leadership = node.raft.leadership();
@@ -109,7 +104,7 @@ async fn ask(node: &Node) {
     let voters = members.iter().filter(|member| member.votes).count();
     let said = members.iter().zip(&answers);
     let clocks = said.filter(|(member, _)| member.votes).filter_map(|(_, about)| Some(about.as_ref()?.wall)).collect();
-    // Alone, its own word would be the majority's.
+    // A sole voter's clock would confirm itself.
     if let Some(time) = calendar::agreed(clocks, voters).filter(|_| voters > 1) {
         node.calendar.lock().unwrap_or_else(PoisonError::into_inner).agree(time, node.clock.elapsed());
     }
@@ -117,14 +112,15 @@ async fn ask(node: &Node) {
     if let Some(to) = known.filter(|known| *known > node.applied.function()) {
         match node.proposer.without_session(&[Operation::RaiseFunction { to }]).await {
             Ok(_) => {
-                tracing::info!(to, "all members know this version of the state machine: entries are of it from now on")
+                tracing::info!(to, "upgraded the state machine to a version that all members support")
             }
-            Err(error) => tracing::info!(%error, "the version was not raised; it will be tried again"),
+            Err(error) => tracing::info!(%error, "cannot upgrade the state machine version; retrying"),
         }
     }
 }
 
-/// Notes who has other rows than this node. One that takes them from somebody else is like the others again.
+/// Updates the set of diverged members. A member leaves the set once its hash matches again, for example after a
+/// snapshot.
 fn compare(node: &Node, members: &[MemberStatus], answers: &[Option<About>]) {
     let mut astray = node.astray.lock().unwrap_or_else(PoisonError::into_inner);
     astray.retain(|known| members.iter().any(|member| member.member == *known));
@@ -135,14 +131,14 @@ fn compare(node: &Node, members: &[MemberStatus], answers: &[Option<About>]) {
                 astray.remove(member);
             }
             Some(false) if astray.insert(*member) => {
-                tracing::error!(member, node = %place, "a member has other rows than the leader at the same entry of the log");
+                tracing::error!(member, node = %place, "a member's metadata has diverged: its state hash differs from the leader's at the same log index");
             }
             Some(false) | None => {}
         }
     }
 }
 
-/// What a member says; none where it does not answer in time, or does not understand.
+/// Probes one member. Returns `None` on a timeout or an invalid response.
 async fn about(node: &Node, member: &MemberStatus) -> Option<About> {
     if member.member == node.config.voter {
         return Some(About::this(node));
@@ -163,7 +159,7 @@ mod tests {
     use crate::landmarks::Landmarks;
 
     #[test]
-    fn questions_and_answers_come_back() {
+    fn probe_messages_round_trip() {
         let question = Question { to: 7 };
         assert_eq!(Question::from_body(&question.to_body()).unwrap(), question);
         let mut landmarks = Landmarks::default();

@@ -1,10 +1,10 @@
-//! The ring and a census at a size that no test has: a thousand drives and ten million stripes, none of which is stored.
+//! Benchmarks placement and the reconciliation scan on a thousand drives and ten million synthetic stripes.
 //!
-//! A thread of its own makes the rows, some pages ahead, where the ring puts them, and a drive answers with the hash of what the rows have
-//! just named. So what is timed is the ring, and who reads rows and plans, and no disk. `cargo measure -p cairn-repair --bench scale` prints
-//! the time and the memory of each phase; `-- --stripes 1000000` takes so many.
+//! A separate thread generates the rows a few pages ahead, and each drive responds with the hash of exactly those rows,
+//! so only placement, scanning and planning are timed. `cargo measure -p cairn-repair --bench scale` prints the time
+//! and peak memory of each phase; `-- --stripes 1000000` sets the number of stripes.
 
-#![allow(clippy::unwrap_used, reason = "a bench says what it expects by failing")]
+#![allow(clippy::unwrap_used, reason = "a benchmark may panic")]
 
 use std::collections::BTreeSet;
 use std::hint::black_box;
@@ -35,10 +35,10 @@ const NODES: u64 = 100;
 const ZONES: u64 = 10;
 const GEOMETRY: Geometry = Geometry::standard_for(DRIVES as usize);
 
-/// As many stripes as a census reads at a time.
+/// The scan's page size.
 const PAGE: u64 = 1024;
 
-/// Where something happens to the drives: one is lost, one is drained, and one has come.
+/// The drives that are lost, drained and added in the second scan.
 const LOST: u64 = 7;
 const DRAINED: u64 = 8;
 const NEW: u64 = DRIVES;
@@ -59,7 +59,7 @@ fn placed(ring: &Ring, counter: u64) -> Vec<DriveId> {
     ring.place(stripe, GEOMETRY.positions(), &|_| true).unwrap()
 }
 
-/// A stripe as it is read, and where its chunks are.
+/// An encoded stripe row and its chunk locations.
 struct Made {
     id: StripeId,
     key: Bytes,
@@ -78,7 +78,7 @@ impl Made {
     }
 }
 
-/// Makes stripes, some pages ahead of whoever reads them.
+/// Generates stripes on another thread, a few pages ahead of the reader.
 fn make(stripes: u64) -> Receiver<Vec<Made>> {
     let (sender, receiver) = sync_channel(4);
     std::thread::spawn(move || {
@@ -93,10 +93,10 @@ fn make(stripes: u64) -> Receiver<Vec<Made>> {
     receiver
 }
 
-/// What each drive holds of all stripes that were read since it was asked last, by its number.
+/// For each drive, the digest of its chunks in the stripes read since its last digest request.
 type Held = Arc<Mutex<Vec<RangeDigester>>>;
 
-/// Stripes that are read once, in order, and the few other rows that there are.
+/// A row source whose stripes can be read once, in order.
 struct Synthetic {
     others: MapRows,
     pages: Mutex<Receiver<Vec<Made>>>,
@@ -117,7 +117,7 @@ impl RowSource for Synthetic {
         if from.first() != Some(&(Table::Stripe as u8)) {
             return self.others.scan(from, to, visit);
         }
-        // Nobody makes any more of them at the end.
+        // The channel is closed after the last page.
         let page = self.pages.lock().unwrap().recv().unwrap_or_default();
         let mut held = self.held.lock().unwrap();
         for (number, made) in (1..).zip(&page) {
@@ -126,19 +126,19 @@ impl RowSource for Synthetic {
                 held[placed.drive.0 as usize].add(&name);
             }
             let enough = visit(&made.key, &made.value).is_break();
-            assert_eq!(enough, number == PAGE, "a census reads another number of stripes at a time");
+            assert_eq!(enough, number == PAGE, "PAGE must match the scan's page size");
         }
         Ok(())
     }
 }
 
-/// A drive that holds what it should.
+/// A drive that holds exactly the expected chunks.
 #[derive(Debug)]
 struct Faithful(DriveId, Held);
 
 impl Faithful {
     fn refuse<T: Send + 'static>(&self) -> BoxFuture<'_, Result<T, ChunkError>> {
-        async { Err(ChunkError::Unavailable(self.0, Arc::from("it only hashes"))) }.boxed()
+        async { Err(ChunkError::Unavailable(self.0, Arc::from("only digests are supported"))) }.boxed()
     }
 }
 
@@ -181,7 +181,7 @@ impl ChunkStore for Faithful {
     }
 }
 
-/// The rows of the nodes and of these drives.
+/// The rows for all nodes and the given drives.
 fn topology(drives: &[(u64, DriveState)]) -> MapRows {
     let mut rows = MapRows::default();
     let profile = ProfileRow { class: "STANDARD".into(), geometry: GEOMETRY };
@@ -198,7 +198,7 @@ fn topology(drives: &[(u64, DriveState)]) -> MapRows {
     rows
 }
 
-/// Takes a census of drives to which nothing happened, or something; then data is to go to where the ring would put it, too.
+/// Runs a scan. If `changed`, one drive is lost, one drained and one added, and rebalancing is on.
 async fn take(stripes: u64, changed: bool) -> Census {
     let state = |number| match number {
         LOST if changed => DriveState::Lost,
@@ -219,25 +219,25 @@ async fn take(stripes: u64, changed: bool) -> Census {
     census::take(&rows, scope).await.unwrap()
 }
 
-/// The most memory that this process has had since it was forgotten last, in MiB.
+/// Peak resident memory since the last reset, in MiB.
 fn memory_mib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) / 1024
 }
 
-/// Does something to so many, and says what that took.
+/// Runs a phase of `count` items and prints its time and peak memory.
 fn phase<T>(name: &str, count: u64, run: impl FnOnce() -> T) -> T {
-    // Where the kernel does not forget the most memory, it is that of all phases until then.
+    // If the kernel cannot reset the peak, it covers all phases so far.
     drop(std::fs::write("/proc/self/clear_refs", "5"));
     let began = Instant::now();
     let done = run();
     let took = began.elapsed().as_secs_f64();
-    println!("{name}: {took:.1} s, {:.2} us each, {} MiB at most", took * 1e6 / count as f64, memory_mib());
+    println!("{name}: {took:.1} s, {:.2} us each, peak {} MiB", took * 1e6 / count as f64, memory_mib());
     done
 }
 
-/// As many as `--stripes` says, or ten million.
+/// The value of `--stripes`, or ten million.
 fn stripes() -> u64 {
     let mut args = std::env::args();
     if args.any(|arg| arg == "--stripes") {
@@ -249,17 +249,17 @@ fn stripes() -> u64 {
 fn main() {
     let stripes = stripes();
     println!("{stripes} stripes of {GEOMETRY} on {DRIVES} drives");
-    let ring = phase("the ring is made of its drives", DRIVES, || ring(0..DRIVES));
-    phase("stripes are placed", stripes, || {
+    let ring = phase("build the ring", DRIVES, || ring(0..DRIVES));
+    phase("place stripes", stripes, || {
         for counter in 0..stripes {
             black_box(placed(&ring, counter));
         }
     });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-    let well = phase("a census, all well", stripes, || runtime.block_on(take(stripes, false)));
+    let well = phase("scan, all drives healthy", stripes, || runtime.block_on(take(stripes, false)));
     assert_eq!((well.redundancy.stripes, well.redundancy.stripes_exposed), (stripes, 0));
     assert!(well.is_balanced() && well.plan.rebuilds.is_empty());
-    let name = "a census, one drive lost, one drained, one new";
+    let name = "scan, one drive lost, one drained, one new";
     let changed = phase(name, stripes, || runtime.block_on(take(stripes, true)));
     assert_eq!((changed.redundancy.stripes, changed.redundancy.stripes_lost), (stripes, 0));
     let chunks = |job| changed.backlog.of(job).chunks;

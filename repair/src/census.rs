@@ -1,23 +1,24 @@
-//! The census: all stripes, in the order of their ids, beside what each drive says it holds, in the same order. One
-//! pass finds both what is missing and what is orphaned, with memory for one page of each.
+//! The reconciliation scan: compares all stripes, in id order, with what each drive holds. One pass finds both missing
+//! and orphaned chunks, using memory for only a few pages at a time.
 //!
 //! ```text
 //! rows     stripe 1   stripe 2              stripe 5 ...
-//! drive A  1/0/1      2/3/2      3/1/3      5/0/5          3/1/3 is named by no stripe: an orphan
-//! drive B  1/1/1                            5/1/5          2/0/2 is named and not here: missing
+//! drive A  1/0/1      2/3/2      3/1/3      5/0/5          no stripe references 3/1/3: an orphan
+//! drive B  1/1/1                            5/1/5          2/0/2 is referenced but absent: missing
 //! ```
 //!
-//! The order of reading is what makes it true. The rows are read first, and the view is held until the end: what a
-//! commit names was durable before the commit (invariant 4), so a later listing shows it, and nothing that the view
-//! names is collected while the view is held (invariant 7). What is missing is missing. An orphan is only a suspicion:
-//! its write may still be under way, and the state machine judges that when it is condemned.
+//! Correctness depends on the order of reads. The view is opened first and held until the end. A chunk is durable
+//! before the commit that references it (invariant 4), so a later listing includes it, and nothing that the view
+//! references is garbage-collected while it is held (invariant 7). A missing chunk is therefore really missing. An
+//! orphan is only suspected: its write may still be in flight, which the state machine checks when the chunk is
+//! condemned.
 //!
-//! A drive that holds exactly what the rows name in a range says so with one hash; only where it does not agree are its
-//! names read ([`inventory`]). So a census of a healthy cluster moves a few bytes for each thousand chunks of a drive, and not more
-//! questions than that where there are many drives: then each is about more stripes.
+//! Each range is first compared by hash, and a drive's chunks are listed only if the hashes differ (`inventory`).
+//! Scanning a healthy cluster thus transfers a few bytes per thousand chunks. With many drives, each request covers
+//! more stripes.
 //!
-//! All drives are asked side by side, each answer within a bounded time. What lies on a drive that does not answer is
-//! *unknown*: it counts as at risk and not as missing, and nothing is rebuilt before the log says that the drive is lost.
+//! Drives are queried concurrently, with a timeout. Chunks on a drive that does not respond are *unknown*: they count
+//! as at risk, not as missing, and are not rebuilt until the log declares the drive lost.
 
 mod garbage;
 mod inventory;
@@ -51,63 +52,63 @@ use crate::reshape::{Fitting, Judgement};
 use crate::room::spare_bytes;
 use crate::sightings::Sightings;
 
-/// How many stripes or chunks are read at a time.
+/// Number of stripes or chunks read at a time.
 const PAGE: usize = 1024;
 
-/// For each so many drives, a question is about one page of stripes more: the more drives there are, the less of a page each
-/// holds, and a thousand of them would be asked ten million times about ten million stripes.
+/// Each request covers one more page of stripes per this many drives. Each drive holds less of a page as the cluster
+/// grows; without this, ten million stripes on a thousand drives would take ten million requests.
 const DRIVES_FOR_A_PAGE: usize = 16;
 
-/// But about no more: all that is named is held in memory until the drives have answered.
+/// Maximum pages per request. The expected chunk names stay in memory until all drives have responded.
 const PAGES_MAX: usize = 16;
 
-/// What the log says of every drive.
+/// The rows of all drives.
 pub fn drive_states(rows: &impl RowSource) -> Result<BTreeMap<DriveId, DriveRow>, RowError> {
     let mut drives = BTreeMap::new();
     scan_table::<DriveRow>(rows, Table::Drive, &[Table::Drive as u8], &mut |key, row| {
-        let id: [u8; 8] = key[1..].try_into().map_err(|_| damaged(key, "key of a drive"))?;
+        let id: [u8; 8] = key[1..].try_into().map_err(|_| damaged(key, "drive key"))?;
         drives.insert(DriveId::from_bytes(id), row);
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(drives)
 }
 
-/// What a pass found.
+/// The result of a scan.
 #[derive(Debug, Default)]
 pub struct Census {
-    /// How safe the data is.
+    /// Stripe counts by redundancy.
     pub redundancy: Redundancy,
-    /// What is to be done about it.
+    /// The work to do next.
     pub plan: Plan,
-    /// All that is to be done, also what no plan has room for.
+    /// All outstanding work, including what did not fit into the plan.
     pub backlog: Backlog,
-    /// Why stripes are less safe than promised.
+    /// The unavailable drives and chunks.
     pub away: Away,
-    /// Why no stripe is recoded now, although some are to be.
+    /// Why pending re-encoding cannot start.
     pub recode_waits: Option<String>,
 }
 
-/// Where and how a census looks.
+/// The inputs of a scan.
 #[derive(Debug)]
 pub struct Scope<'a> {
-    /// The drives.
+    /// The chunk stores of all drives.
     pub drives: &'a Drives,
-    /// Positions that readers found wrong although the drive lists them.
+    /// Positions known to be corrupt although their drives list them.
     pub damaged: &'a BTreeSet<(StripeId, u8)>,
-    /// What the calendar says.
+    /// The wall-clock time.
     pub now: WallTime,
-    /// For how long drives were seen to be as they are.
+    /// How long each drive has been observed in its current state.
     pub sightings: &'a Sightings,
-    /// Where data is to be moved to, where somebody wishes that.
+    /// The ring to rebalance toward, if rebalancing is on.
     pub ring: Option<&'a Ring>,
-    /// How long a drive may take for one page, and stripes may be what does not fit.
+    /// Timeouts and re-encoding delays.
     pub config: &'a RepairConfig,
 }
 
-/// What stripes are judged by.
+/// The state against which each stripe is evaluated.
 struct Grounds<'a> {
     states: BTreeMap<DriveId, DriveRow>,
-    /// By their numbers, which drives are to be emptied.
+    /// Indexed by drive number.
     draining: Vec<bool>,
     domains: Domains,
     ring: Option<&'a Ring>,
@@ -115,7 +116,7 @@ struct Grounds<'a> {
     now: WallTime,
 }
 
-/// Reads everything once.
+/// Runs one full scan.
 pub async fn take(rows: &(impl RowSource + Sync), scope: Scope<'_>) -> Result<Census, RepairError> {
     let Scope { drives, damaged, now, sightings, ring, config } = scope;
     let standard = standard(rows)?;
@@ -134,7 +135,7 @@ pub async fn take(rows: &(impl RowSource + Sync), scope: Scope<'_>) -> Result<Ce
         census.backlog.count(JobKind::Collect, garbage);
         answering += 1;
     }
-    // Any number does, as long as it is another one each time.
+    // Any seed will do, provided that it differs between scans.
     let garbage = Garbage::read(rows, now.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32, REMEMBERED_MAX).await?;
     let (numbers, domains) = (DriveNumbers::new(&states), Domains::new(rows, &states)?);
     let draining = states.values().map(|row| row.state == DriveState::Draining).collect();
@@ -153,9 +154,9 @@ pub async fn take(rows: &(impl RowSource + Sync), scope: Scope<'_>) -> Result<Ce
             async move { holder.look(drives, drive, range, expected, (rows, garbage), patience).await }
         });
         let mut held = join_all(looked).await.into_iter().collect::<Result<Vec<Held>, _>>()?;
-        // For positions on drives that the log does not know.
+        // The last slot is for positions on unknown drives.
         held.push(Held::GivenUp);
-        // After the first page: a drive of another node that has just answered is known to be there.
+        // Build this after the first page, when remote drives that have just responded are known to be reachable.
         let fitting = fitting.get_or_insert_with(|| {
             let takes = |drive| drives.get(drive).is_ok_and(|store| store.writable().is_ok());
             Fitting::new(standard, &grounds.states, takes, now, config).knowing(profiles.clone())
@@ -167,7 +168,7 @@ pub async fn take(rows: &(impl RowSource + Sync), scope: Scope<'_>) -> Result<Ce
                 census.judge(&mut grounds, fitting, *id, row, on, &held);
                 behind = rest;
             }
-            // There may be millions, and others want to be served.
+            // There may be millions of stripes, so let other tasks run.
             tokio::task::yield_now().await;
         }
         census.suspect(&holders, held);
@@ -183,7 +184,7 @@ pub async fn take(rows: &(impl RowSource + Sync), scope: Scope<'_>) -> Result<Ce
     census.plan.order();
     let any_due = !census.plan.reshapes.is_empty();
     if census.redundancy.drives_unlisted > 0 {
-        // A drive that does not answer is back soon, or declared lost soon. What fits until then is not worth moving data.
+        // An unresponsive drive will soon return or be declared lost. Do not move data to suit the interim layout.
         census.plan.reshapes.clear();
         census.plan.relocations.retain(|relocation| relocation.job != JobKind::Rebalance);
     }
@@ -194,7 +195,7 @@ pub async fn take(rows: &(impl RowSource + Sync), scope: Scope<'_>) -> Result<Ce
     census.recode_waits = match (any_due, census.plan.reshapes.is_empty()) {
         (false, _) => census.plan.reshape_due.map(recode_delay),
         (true, false) => None,
-        (true, true) if left.is_empty() => Some("a drive does not answer".to_owned()),
+        (true, true) if left.is_empty() => Some("a drive is not responding".to_owned()),
         (true, true) => Some("a drive has too little free space".to_owned()),
     };
     Ok(census)
@@ -209,8 +210,8 @@ fn recode_delay(left: std::time::Duration) -> String {
     format!("the set of drives changed recently; starts within {left} if it stays the same")
 }
 
-/// Notes how much lives in stripes that are to be re-encoded. There may be millions of them, so that is asked of those alone that a plan has
-/// room for.
+/// Fills in the live size of the stripes to re-encode. This is done only for those in the plan, since there may be
+/// millions.
 async fn weigh(rows: &(impl RowSource + Sync), reshapes: &mut [Reshape]) -> Result<(), RowError> {
     for some in reshapes.chunks_mut(PAGE) {
         for reshape in some {
@@ -225,13 +226,13 @@ async fn weigh(rows: &(impl RowSource + Sync), reshapes: &mut [Reshape]) -> Resu
 }
 
 impl Census {
-    /// Whether every stripe is sound and where it should be, as far as the ring was asked.
+    /// Whether no rebuild, re-encode, drain or rebalance work remains.
     pub fn is_balanced(&self) -> bool {
         let moving = [JobKind::Rebuild, JobKind::Recode, JobKind::Drain, JobKind::Rebalance];
         moving.iter().all(|&job| self.backlog.of(job).chunks == 0)
     }
 
-    /// Looks at a stripe whose positions are on these drives, by their numbers, and plans what follows.
+    /// Evaluates a stripe whose positions are on the drives numbered `on`, and plans any work for it.
     fn judge(
         &mut self,
         grounds: &mut Grounds<'_>,
@@ -249,7 +250,7 @@ impl Census {
         }
     }
 
-    /// Which positions of a stripe are missing, and, a bit each, which lie on drives that do not answer.
+    /// Returns a stripe's missing positions, and a bitmap of those on unresponsive drives.
     fn look<'h>(
         &mut self,
         grounds: &Grounds<'_>,
@@ -262,7 +263,7 @@ impl Census {
         for ((position, placed), held) in (0u8..).zip(&row.positions).zip(held) {
             let name = ChunkName { stripe: id, position, write: placed.write };
             match held {
-                // A drive that does not answer is left to the log: it says when the drive is lost.
+                // Not missing until the log declares the drive lost.
                 Held::Unknown => {
                     unreachable |= 1 << position;
                     self.away.silent(placed.drive, *now);
@@ -282,7 +283,7 @@ impl Census {
         (missing, unreachable)
     }
 
-    /// Notes what drives hold beside what the rows name.
+    /// Records the chunks that drives hold but no row references.
     fn suspect(&mut self, holders: &[(DriveId, Holder)], held: Vec<Held>) {
         for ((drive, _), held) in holders.iter().zip(held) {
             let listed = matches!(held, Held::Otherwise { .. });
@@ -296,8 +297,8 @@ impl Census {
         }
     }
 
-    /// Plans what leaves drives that are drained. They may not answer any more: then it is decoded from the others. And what the
-    /// ring would have elsewhere, among the drives that take data now.
+    /// Plans moves off draining drives, or else the moves for rebalancing. If a draining drive stops responding, its
+    /// chunks are decoded from the others.
     fn plan_departure(
         &mut self,
         grounds: &Grounds<'_>,
@@ -321,7 +322,7 @@ impl Census {
         }
     }
 
-    /// Counts a stripe, and plans what follows for it: whether anything does.
+    /// Counts a stripe and plans its rebuild or re-encoding. Returns whether it needs either now.
     fn plan_for(
         &mut self,
         fitting: &Fitting,
@@ -368,22 +369,20 @@ impl Census {
     }
 }
 
-/// How many bytes a plan may add before anything is given back: what the drive with the least room has above its reserve.
-/// That is careful where each drive has its own filesystem, and right where all share one; a plan that is cut short goes on
-/// when garbage was collected.
+/// The bytes that a plan may write before any space is freed: the headroom of the fullest drive. This is conservative
+/// for separate filesystems and exact for a shared one. A truncated plan continues after garbage collection.
 fn room(drives: &Drives, usable: &BTreeSet<DriveId>) -> u64 {
     let left = |drive: &DriveId| Some(spare_bytes(&drives.get(*drive).ok()?.health()));
     usable.iter().filter_map(left).min().unwrap_or(0)
 }
 
-/// What STANDARD asks for.
+/// The geometry of the STANDARD profile.
 pub(crate) fn standard(rows: &impl RowSource) -> Result<Geometry, RowError> {
     let row = ProfileRow::get(rows, &ProfileId::STANDARD)?;
     let row = row.ok_or_else(|| RowError::missing::<ProfileRow>(&ProfileRow::key(&ProfileId::STANDARD)))?;
     Ok(row.geometry)
 }
 
-/// The least stripe id greater than this one.
 fn after_stripe(StripeId(write): StripeId) -> StripeId {
     let next = u128::from_be_bytes(write.to_bytes()).saturating_add(1);
     StripeId(WriteId::from_bytes(next.to_be_bytes()))
@@ -399,14 +398,14 @@ pub(crate) fn stripe_page(
     };
     let mut page = Vec::new();
     scan_table::<StripeRow>(rows, Table::Stripe, &from, &mut |key, row| {
-        let id: [u8; 16] = key[1..].try_into().map_err(|_| damaged(key, "key of a stripe"))?;
+        let id: [u8; 16] = key[1..].try_into().map_err(|_| damaged(key, "stripe key"))?;
         page.push((StripeId(WriteId::from_bytes(id)), row));
         Ok(if page.len() == PAGE { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
     Ok(page)
 }
 
-/// The next stripes, so many pages of them, and whether there may be more. Others get a turn behind each page.
+/// Reads up to `pages` pages of stripes, yielding after each. Also returns whether there may be more.
 async fn stripe_pages(
     rows: &impl RowSource,
     after: Option<StripeId>,
@@ -427,7 +426,7 @@ async fn stripe_pages(
 
 type VisitRow<'a, R> = &'a mut dyn FnMut(&[u8], R) -> Result<ControlFlow<()>, RowError>;
 
-/// Visits the rows of a table from a key on, decoded.
+/// Visits the decoded rows of a table, starting at `from`.
 pub(crate) fn scan_table<R: Row>(
     rows: &impl RowSource,
     table: Table,

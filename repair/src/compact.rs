@@ -1,24 +1,26 @@
-//! Stripes that are written anew although nothing of them is missing: those that are mostly dead, and many small ones.
+//! Stripe compaction: rewrites intact stripes that are mostly dead, and merges small ones.
 //!
-//! An object that is deleted out of a packed stripe keeps its bytes on the drives until all others of that stripe have died, too.
-//! What lives in such stripes goes into full new ones, by the same steps as a re-encoding ([`crate::execute::reshape`]); the old
-//! ones go with their last living extent. So the same crashes are harmless, and the same operations judge it.
+//! An object deleted from a packed stripe occupies space until every other object in that stripe is deleted too.
+//! Compaction copies the live extents into new, full stripes by the same steps as re-encoding
+//! ([`crate::execute::reshape`]), with the same crash safety and validation. An old stripe is released with its last
+//! live extent.
 //!
 //! ```text
-//! stripe rows beside what lives in them, in pages -> much is dead -> its table of contents says how much -> hollow --\
-//!                                                \-> little lives ---------------------------------------> small ---> batches
+//! stripe rows and live sizes -> much may be dead -> confirm by its table of contents -> sparse --\
+//!                            \-> little is live --------------------------------------> small ---> batches
 //! ```
 //!
-//! - **Hollow**: a third of the bytes that were written is dead. A drive then holds at most half as much again as lives, and a
-//!   byte that comes back costs at most two that are written. At a half the worst case would be twice what lives, which is what
-//!   people notice; at a quarter three bytes would be written for one.
-//! - **Small**: half a MiB or less lives in it, and sixteen such go into one. Each stripe has a row, and on each of its drives a
-//!   record and an entry of the index, however little it holds. What has been merged is no longer small, so nothing goes round.
+//! - **Sparse**: a third of the written bytes is dead. Space amplification then stays below 1.5, and reclaiming a byte
+//!   costs at most two written. A threshold of one half would allow an amplification of 2; one quarter would cost three
+//!   bytes written.
+//! - **Small**: at most 512 KiB is live, and at least sixteen such stripes are merged. Every stripe costs a row, plus a
+//!   record and an index entry on each drive, whatever its size. Merging reduces the stripe count each time, so it
+//!   terminates.
 //!
-//! It waits for quiet: while anything is exposed, the drives have better things to do, and reading is dearer.
+//! Compaction waits while any data is degraded, because rebuilding has priority and degraded reads are expensive.
 //!
-//! While a drive is short of room, compaction is urgent: it runs whenever the rows or the free space have changed, takes the
-//! stripes with the least live data first, and may use the margin that other jobs leave to clients.
+//! While a drive is low on space, compaction is urgent: it runs whenever the rows or the free space have changed, takes
+//! the stripes with the least live data first, and may use the headroom that other jobs leave to clients.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -45,13 +47,13 @@ use crate::pace::{Pace, Urgency};
 use crate::plan::{PLAN_RESHAPES_MAX, Reshape, batches};
 use crate::room::Room;
 
-/// A stripe of which one part in so many is dead is hollow.
+/// A stripe is sparse if at least one part in this many is dead.
 const DEAD_PART: u64 = 3;
 
-/// As little lives in a small stripe.
+/// Maximum live bytes of a small stripe.
 const SMALL_BYTES_MAX: u64 = 512 * KIB;
 
-/// As many small ones make it worth writing one.
+/// Minimum number of small stripes worth merging.
 const MERGED_MIN: usize = 16;
 
 /// After a pass that compacted nothing, the next urgent one waits this many times as long as it took.
@@ -62,26 +64,26 @@ const FREE_GRAIN_BYTES: u64 = 256 * KIB;
 
 const NO_SPACE: &str = "too few drives have free space for the rewritten stripes";
 
-/// What a pass found. Bounded like any plan; the next pass goes on behind it.
+/// Stripes that may be worth compacting. The lists are bounded; the next pass resumes at `after`.
 #[derive(Debug, Default)]
 pub struct Worth {
-    /// Stripes that may be mostly dead. Only their tables of contents say how much was in them.
+    /// Stripes that may be mostly dead. Only the table of contents shows how much was written.
     pub hollow: Vec<Reshape>,
-    /// Stripes in which little lives.
+    /// Stripes with little live data.
     pub small: Vec<Reshape>,
-    /// Where the next look begins; none where all were looked at.
+    /// Where the next scan resumes, or `None` if this one reached the end.
     pub after: Option<StripeId>,
 }
 
 impl Worth {
-    /// Looks at the next page of stripes. `false` when there is nothing behind it, or enough was found.
+    /// Scans the next page of stripes. Returns `false` at the end or when enough candidates were found.
     pub fn look(&mut self, rows: &impl RowSource) -> Result<bool, RowError> {
         let page = stripe_page(rows, self.after)?;
         self.after = page.last().map(|(id, _)| *id);
         let lives = lives(rows, &page)?;
         for (id, row) in page {
             if row.shape.block_bytes == LARGE_BLOCK_BYTES {
-                // One large extent, which lives or dies whole.
+                // A single large extent is either entirely live or entirely dead.
                 continue;
             }
             let live = lives.get(&id);
@@ -101,7 +103,7 @@ impl Worth {
     }
 }
 
-/// How much lives in stripes that follow each other. Read in one go: one by one that would be most of what a look takes.
+/// Reads the live sizes of a page of stripes in one range scan. Point lookups would dominate the cost.
 fn lives(rows: &impl RowSource, page: &[(StripeId, StripeRow)]) -> Result<BTreeMap<StripeId, StripeLiveRow>, RowError> {
     let mut found = BTreeMap::new();
     let (Some((first, _)), Some((last, _))) = (page.first(), page.last()) else { return Ok(found) };
@@ -113,13 +115,12 @@ fn lives(rows: &impl RowSource, page: &[(StripeId, StripeRow)]) -> Result<BTreeM
     Ok(found)
 }
 
-/// What is read of some stripes to write them anew.
+/// The amount that must be read to rewrite these stripes.
 fn amount(stripes: &[Reshape]) -> Amount {
     let bytes = stripes.iter().map(|stripe| stripe.row.shape.data_bytes()).sum();
     Amount { chunks: stripes.len() as u64, bytes }
 }
 
-/// Whether so much of what was written is dead.
 fn is_hollow(written: u64, living: u64) -> bool {
     written.saturating_sub(living) * DEAD_PART >= written
 }
@@ -139,7 +140,7 @@ fn take_fitting(waiting: &mut Vec<Reshape>, space: u64) -> Vec<Reshape> {
     waiting.extract_if(.., fits).collect()
 }
 
-/// What a task has that writes anew what is sound, and gives way to everything else.
+/// Shared by the low-priority tasks that rewrite intact data.
 #[derive(Clone)]
 pub(crate) struct Rewriter {
     pub(crate) stripes: Arc<Stripes>,
@@ -151,23 +152,23 @@ pub(crate) struct Rewriter {
 }
 
 impl Rewriter {
-    /// Whether this daemon is to act, and nothing is more urgent.
+    /// Whether this daemon is the leader and no more urgent work is pending.
     pub(crate) fn is_quiet(&self) -> Result<bool, RepairError> {
         Ok(self.meter.redundancy().stripes_to_reshape == 0 && self.leads_sound_data()?)
     }
 
-    /// Whether this daemon is to act, and no chunk is missing or unreachable.
+    /// Whether this daemon is the leader and no chunk is missing or unreachable.
     fn leads_sound_data(&self) -> Result<bool, RepairError> {
         let sound = self.meter.redundancy().as_of_index.is_some() && self.meter.away().is_nothing();
         Ok(sound && lease::holds(&self.stripes.client)?)
     }
 
-    /// Waits until so many bytes may be written; whether to go on.
+    /// Waits for the rate limiter. Returns `false` if repair is paused or stopping.
     pub(crate) async fn may_write(&self, bytes: u64) -> bool {
         self.pace.admit(bytes, Urgency::Usual).await.is_ok()
     }
 
-    /// Waits; whether to go on.
+    /// Sleeps. Returns `false` if the daemon is stopping.
     pub(crate) async fn rest(&self, long: Duration) -> bool {
         tokio::select! {
             biased;
@@ -177,20 +178,20 @@ impl Rewriter {
     }
 }
 
-/// The task.
+/// The compaction task.
 pub(crate) struct Compaction(pub(crate) Rewriter);
 
-/// How a pass ended.
+/// The result of a pass.
 #[derive(Default)]
 struct Passed {
-    /// Where the next look begins.
+    /// Where the next scan resumes.
     after: Option<StripeId>,
     /// Whether stripes are left for lack of space.
     lacks_space: bool,
 }
 
 impl Compaction {
-    /// Runs a pass at the regular interval, and promptly while drives are short of room, until told to stop.
+    /// Runs a pass at the regular interval, and promptly while drives are low on space, until the daemon stops.
     pub(crate) async fn run(self) {
         let Rewriter { config, clock, meter, .. } = &self.0;
         let mut last = Passed::default();
@@ -212,7 +213,7 @@ impl Compaction {
             }
             let compacted = meter.progress().stripes_compacted;
             last = self.pass(last.after, regular, state.is_some()).await.unwrap_or_else(|error| {
-                tracing::warn!(error = &error as &dyn std::error::Error, "a compaction broke off");
+                tracing::warn!(error = &error as &dyn std::error::Error, "stripe compaction failed; it will be retried");
                 meter.failed(&error);
                 Passed { after: last.after, lacks_space: false }
             });
@@ -225,7 +226,7 @@ impl Compaction {
             if last.lacks_space {
                 meter.jobs().waits(JobKind::Compact, NO_SPACE.to_owned());
             } else {
-                // What it did not come to is found again by a later look.
+                // A later scan finds whatever was left undone.
                 meter.jobs().plan(JobKind::Compact, Amount::default(), last_ended);
             }
         }
@@ -240,7 +241,7 @@ impl Compaction {
         Ok((lacked_space || room.is_short()).then(|| (index, room.free_bytes() / FREE_GRAIN_BYTES)))
     }
 
-    /// An urgent pass does not wait for sound stripes to be recoded: recoding needs the space that compaction frees.
+    /// An urgent pass does not wait for intact stripes to be re-encoded: that needs the space that compaction frees.
     fn may_run(&self, urgent: bool) -> Result<bool, RepairError> {
         Ok(!self.0.stop.is_cancelled() && if urgent { self.0.leads_sound_data()? } else { self.0.is_quiet()? })
     }
@@ -250,7 +251,7 @@ impl Compaction {
         Ok(Room::measure(states.into_iter().map(|(drive, row)| (drive, row.state)), &self.0.stripes.drives))
     }
 
-    /// One look and what follows from it. Only a regular pass merges small stripes, which frees almost nothing.
+    /// Scans for candidates and compacts them. Only a regular pass merges small stripes, which frees almost nothing.
     async fn pass(&self, after: Option<StripeId>, regular: bool, urgent: bool) -> Result<Passed, RepairError> {
         let mut worth = Worth { after, ..Worth::default() };
         while self.may_run(urgent)? && worth.look(&self.0.stripes.client.read_stale())? {
@@ -266,7 +267,8 @@ impl Compaction {
             match self.written(&stripe).await {
                 Some(written) if is_hollow(written, stripe.bytes) => dead.push(stripe),
                 Some(_) if stripe.bytes <= SMALL_BYTES_MAX => small.push(stripe),
-                // A large table of contents is no dead object; what cannot be read is the census's affair.
+                // The apparent dead space was a large table of contents, or the stripe is unreadable and left to the
+                // reconciliation scan.
                 Some(_) | None => {}
             }
         }
@@ -299,7 +301,7 @@ impl Compaction {
         Ok(passed)
     }
 
-    /// Rewrites one batch, and rests after it.
+    /// Rewrites one batch, then pauses.
     async fn rewrite(&self, batch: &[Reshape]) -> Result<(), RepairError> {
         let began = self.0.clock.elapsed();
         let done = reshape::reshape(&self.0.stripes, batch).await;
@@ -318,7 +320,7 @@ impl Compaction {
         Ok(())
     }
 
-    /// How many bytes of extents were written into a stripe, by its table of contents.
+    /// The bytes of extents originally written to a stripe, according to its table of contents.
     async fn written(&self, planned: &Reshape) -> Option<u64> {
         let row: &StripeRow = &planned.row;
         let positions = row.positions.iter().map(|placed| ChunkPlace { drive: placed.drive, write: placed.write });
@@ -326,7 +328,7 @@ impl Compaction {
         match self.0.stripes.reader.read_toc(&places).await {
             Ok(toc) => Some(toc.iter().map(|entry| entry.length).sum()),
             Err(error) => {
-                tracing::debug!(stripe = %planned.stripe, %error, "a table of contents cannot be read");
+                tracing::debug!(stripe = %planned.stripe, %error, "cannot read a stripe's table of contents");
                 None
             }
         }
@@ -352,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_mostly_dead_and_what_is_small_is_found() {
+    fn sparse_and_small_stripes_are_candidates() {
         let mut rows = MapRows::default();
         put(&mut rows, 1, 4096, 6 * MIB, 5 * MIB);
         put(&mut rows, 2, 4096, 6 * MIB, 4 * MIB);
@@ -363,17 +365,17 @@ mod tests {
         while worth.look(&rows).unwrap() {}
         let named = |list: &[Reshape]| list.iter().map(|found| found.stripe.0.counter).collect::<Vec<_>>();
         assert_eq!((named(&worth.hollow), named(&worth.small)), (vec![2, 4], vec![3]));
-        assert_eq!(worth.after, None, "the next look begins at the beginning");
+        assert_eq!(worth.after, None, "the next scan starts from the beginning");
     }
 
     #[test]
-    fn a_third_is_much() {
+    fn stripe_is_sparse_when_a_third_is_dead() {
         assert!(is_hollow(300, 200) && is_hollow(300, 0) && !is_hollow(300, 201));
         assert!(!is_hollow(300, 300));
     }
 
     #[test]
-    fn a_look_is_bounded_and_goes_on() {
+    fn candidate_scan_is_bounded_and_resumes() {
         let mut rows = MapRows::default();
         for counter in 0..PLAN_RESHAPES_MAX as u64 + 2000 {
             put(&mut rows, counter, 4096, 400 * KIB, 390 * KIB);

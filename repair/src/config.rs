@@ -1,51 +1,53 @@
-//! How the daemon goes about its work: every time and every bound in one place.
+//! The intervals, timeouts and limits of the repair daemon.
 
 use std::time::Duration;
 
 use cairn_core::units::MIB;
 use cairn_state_machine::rows::lifecycle::Day;
 
-/// How the daemon goes about it.
+/// Configuration of the repair daemon.
 #[derive(Debug, Clone)]
 pub struct RepairConfig {
-    /// How long between two passes when nothing calls for one, at least.
+    /// Minimum interval between scheduled scans.
     pub census_interval_min: Duration,
-    /// How many times as long as the last census took, at least: a census never takes more than this share of the time,
-    /// however much there is to count.
+    /// The interval is at least this many times the duration of the last scan, which bounds the share of time spent
+    /// scanning.
     pub census_rest_factor: u32,
-    /// How long between two looks for garbage that has come due.
+    /// Interval between garbage collection rounds.
     pub collect_interval: Duration,
-    /// How long between two looks whether enough stands in the metadata to fill a stripe.
+    /// Interval between checks for enough inline extents to fill a stripe.
     pub rewrite_interval: Duration,
-    /// How many stripes are rebuilt, or batches of them re-encoded, at once, at most.
+    /// Maximum number of concurrent stripe rebuilds or re-encoding batches.
     pub stripes_at_once: usize,
-    /// What these may hold in memory together: eight large stripes of 4+2.
+    /// Their total memory budget. The default fits eight large 4+2 stripes.
     pub memory_bytes: u64,
-    /// How long to wait after a pass in which something failed, and between two looks at a lease that another daemon holds.
+    /// Delay after a pass with failures, and between checks of a lease that another daemon holds.
     pub retry_delay: Duration,
-    /// How long a drive may take to say what it holds before it counts as unreachable.
+    /// Timeout for a request to a drive, after which it counts as unreachable.
     pub drive_patience: Duration,
-    /// How long between two looks at which nodes are alive, when nothing calls for one.
+    /// Interval between checks of node liveness.
     pub supervise_interval: Duration,
-    /// How long a node may stay unheard of after this daemon's start before it counts as dead. Of a node that was heard of
-    /// before, the membership says when it is dead.
+    /// How long after this daemon starts a node that has never been seen counts as dead. For other nodes the failure
+    /// detector decides. Also how long a drive of a live node may be unreadable.
     pub unheard_grace: Duration,
-    /// How long drives must have been too few before stripes that survive no further loss are re-encoded to what fits.
+    /// How long there must have been too few drives before stripes with no remaining redundancy are re-encoded to a
+    /// narrower geometry.
     pub reshape_exposed_after: Duration,
-    /// How long for all others; and how long the drives must have stood before data returns to the profile's geometry.
+    /// The same delay for other stripes. Also how long the drives must be stable before data returns to the profile's
+    /// geometry.
     pub reshape_rest_after: Duration,
-    /// How long between two looks for stripes that are mostly dead, or small. While a drive is short of room, `collect_interval` applies.
+    /// Interval between scans for stripes to compact. While a drive is low on space, `gc_interval` applies.
     pub compact_interval: Duration,
-    /// How many times as long as a batch of those took it rests behind it: it never takes more than this share of the time.
+    /// After each batch, compaction pauses for this many times the batch's duration.
     pub compact_rest_factor: u32,
-    /// How long between two looks for buckets that have another profile now.
+    /// Interval between checks for buckets whose profile has changed.
     pub recode_interval: Duration,
-    /// Within how long a single write ends: one that began before its bucket was given another profile has the old one, and is looked for
-    /// once more after this time.
+    /// Upper bound on the duration of a single write. One that started before a profile change uses the old profile, so
+    /// the bucket is scanned again after this time.
     pub recode_writes_end: Duration,
-    /// How long between two looks whether a day has ended, or a bucket's lifecycle rules have changed.
+    /// Interval between checks for a new day or changed lifecycle rules.
     pub lifecycle_interval: Duration,
-    /// How long the days of those rules are.
+    /// The length of a day in lifecycle rules.
     pub lifecycle_day: Day,
 }
 
@@ -75,7 +77,7 @@ impl Default for RepairConfig {
 }
 
 impl RepairConfig {
-    /// For a cluster that somebody plays with on one machine: what takes hours in earnest takes seconds.
+    /// Settings for a development cluster on one machine, with delays of seconds instead of hours.
     pub fn for_dev() -> Self {
         Self {
             census_interval_min: Duration::from_secs(5),

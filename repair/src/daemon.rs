@@ -1,10 +1,9 @@
-//! The loop: take the lease, look, plan, check, execute, publish. Begins again when damage is found, when
-//! somebody calls, or after a while.
+//! The main repair loop: take the lease, scan, plan, check, execute and publish the status. A pass starts when damage
+//! is found, when the daemon is woken, or after an interval.
 //!
-//! It runs on every node. Beside it run tasks that may not wait for a long plan: one packs what stands in the metadata, one
-//! watches the nodes, one what an operator changes, one counts which objects are exposed, one deletes what goes by itself, two write
-//! anew what is sound: where it is mostly dead, and where a bucket has another profile now. All act only while the rows say that this
-//! daemon holds the lease.
+//! The daemon runs on every node but acts only while it holds the lease. Work that must not wait for a long plan runs
+//! in separate tasks: packing, node supervision, watching the settings, counting degraded objects, lifecycle
+//! expiration, compaction and profile changes.
 
 mod packing;
 mod relocating;
@@ -50,15 +49,15 @@ use crate::sightings::Sightings;
 use crate::supervise::{Standings, Supervision};
 use working::work;
 
-/// How many plans of retirements are followed at a time. The deletion of an object of 10,000 parts is some forty of them;
-/// between two looks at the rest, repair is not kept waiting by more.
+/// Maximum number of retirement plans per cleanup, so that repair is not delayed for long. Deleting an object of 10,000
+/// parts takes about forty.
 const RETIRE_PLANS: usize = 16;
 
-/// How many times as long as the last census took it waits at least after a pass in which something was left: what cannot
-/// be done now should be done soon, and counting should still leave most of the time to others.
+/// After a pass that left work undone, wait at least this many times the duration of the last scan. Retries should be
+/// prompt without spending most of the time scanning.
 const RETRY_REST_FACTOR: u32 = 4;
 
-/// The daemon of this process.
+/// A handle to this process's repair daemon.
 #[derive(Debug)]
 pub struct RepairDaemon {
     wake: Arc<Notify>,
@@ -68,33 +67,33 @@ pub struct RepairDaemon {
     pace: Arc<Pace>,
 }
 
-/// What the daemon needs of the rest.
+/// The dependencies of the daemon.
 #[derive(Debug)]
 pub struct RepairParts {
-    /// The log, under a session of the daemon's own.
+    /// A metadata client with the daemon's own session.
     pub client: Client,
-    /// The drives.
+    /// The chunk stores of all drives.
     pub drives: Arc<Drives>,
-    /// Where coding runs.
+    /// The pool for erasure coding.
     pub pool: CodingPool,
-    /// What readers report.
+    /// Faults reported by readers.
     pub faults: Arc<FaultQueue>,
-    /// What is known to be wrong: see [`crate::reporting`].
+    /// Confirmed damage.
     pub damage: Arc<Damage>,
-    /// What is published.
+    /// Where the daemon publishes its status.
     pub meter: Meter,
-    /// How fast data may be moved.
+    /// Limits the rate of data movement.
     pub pace: Arc<Pace>,
-    /// Time.
+    /// The clock.
     pub clock: Arc<dyn Clock>,
-    /// What is thought of the nodes. None where there is no other one: then no drive is declared lost here.
+    /// Node liveness. `None` on a standalone server, where drives are never declared lost automatically.
     pub standings: Option<follow::Receiver<Standings>>,
-    /// The clients of other nodes, where there are any.
+    /// The other nodes, if any.
     pub elsewhere: Option<Arc<dyn Elsewhere>>,
 }
 
 impl RepairDaemon {
-    /// Starts the loop.
+    /// Starts the daemon's tasks.
     pub fn start(parts: RepairParts, config: RepairConfig) -> Self {
         let (wake, stop) = (Arc::new(Notify::new()), CancellationToken::new());
         let RepairParts { client, drives, pool, faults, clock, .. } = &parts;
@@ -158,18 +157,18 @@ impl RepairDaemon {
         Self { wake, stop, tasks, client, pace }
     }
 
-    /// Asks for a pass now: after a drive's state was changed, for one.
+    /// Requests a pass now, for example after a drive's state has changed.
     pub fn wake(&self) {
         self.wake.notify_one();
     }
 
-    /// Stops after the step under way and ends the session.
+    /// Stops after the current step and ends the session.
     pub async fn stop(self) {
         self.stop.cancel();
         self.pace.end();
         for task in self.tasks {
             if let Err(error) = task.await {
-                tracing::error!(%error, "the repair daemon did not end by itself");
+                tracing::error!(%error, "a repair task panicked or was aborted");
             }
         }
         self.client.close().await;
@@ -177,7 +176,7 @@ impl RepairDaemon {
 }
 
 fn failed(meter: &Meter, error: &RepairError) {
-    tracing::warn!(error = error as &dyn std::error::Error, "a step of repair failed");
+    tracing::warn!(error = error as &dyn std::error::Error, "a repair step failed; it will be retried");
     meter.failed(error);
 }
 
@@ -191,19 +190,19 @@ struct Loop {
     abandoning: Abandoning,
     collecting: collect::Round,
     sightings: Sightings,
-    /// How long the last census took. The pass around it may have waited for a log without a leader, which is no reason
-    /// to let a hundred times as long go by before the next look.
+    /// The duration of the last scan. The whole pass is not measured: it may have waited for a metadata leader, and
+    /// that must not be multiplied into the next interval.
     counting: Duration,
 }
 
-/// What follows a pass.
+/// What to do after a pass.
 #[derive(Debug)]
 enum Next {
-    /// Something was done: look again whether it helped.
+    /// Work was done, so scan again immediately.
     Again,
-    /// Nothing is left to do, or not before so long.
+    /// Nothing is left to do, or nothing before the given delay.
     Rest(Option<Duration>),
-    /// Something is left, and could not be done now.
+    /// Some work remains that could not be done now.
     Retry,
 }
 
@@ -231,13 +230,13 @@ impl Loop {
                 self.failed(&error);
                 Next::Retry
             });
-            tracing::debug!(?next, counting = ?self.counting, "a pass has ended");
+            tracing::debug!(?next, counting = ?self.counting, "repair pass finished");
             rest = self.config.census_interval_min.max(self.counting * self.config.census_rest_factor);
             retry = self.config.retry_delay.max(self.counting * RETRY_REST_FACTOR);
         }
     }
 
-    /// Waits for a reason to look again, collecting meanwhile what comes due.
+    /// Waits until the next pass is due, running garbage collection in the meantime.
     async fn wait(&mut self, longest: Duration) -> ControlFlow<()> {
         let until = tokio::time::Instant::now() + longest;
         let mut collect = tokio::time::interval(self.config.collect_interval);
@@ -263,10 +262,10 @@ impl Loop {
         }
     }
 
-    /// One pass: all there is to know, and all there is to do about it.
+    /// Runs one scan and executes its plan.
     async fn pass(&mut self) -> Result<Next, RepairError> {
         let parts = &self.parts;
-        // What cannot be asked is not known: a meter that goes on showing what was true before would be believed.
+        // If the lease cannot be checked, clear the status so that stale figures are not trusted.
         let leadership = lease::take(&parts.client).await.inspect_err(|_| parts.meter.lead(Leadership::Unknown))?;
         parts.meter.lead(leadership);
         if leadership != Leadership::Leading {
@@ -275,7 +274,7 @@ impl Loop {
         }
         let view = parts.client.read().await?;
         let wishes = RepairWishesRow::get(&view, &())?.unwrap_or_default();
-        // The plan and its pace go by the same wishes.
+        // The plan and the rate limiter must use the same settings.
         parts.pace.obey(wishes);
         let damaged = parts.damage.by(&view, view.index())?.into_keys().collect();
         let (now, config) = (parts.clock.wall(), &self.config);
@@ -292,7 +291,7 @@ impl Loop {
         redundancy.as_of_index = Some(view.index());
         redundancy.as_of = Some(parts.clock.wall());
         drop(view);
-        // Before any orphan of this census is condemned.
+        // This must precede condemning any orphan from this scan.
         if redundancy.quarantine.detect_rollback(&parts.client).await? {
             return Ok(Next::Again);
         }
@@ -314,14 +313,14 @@ impl Loop {
         let balanced = census.redundancy.drives_unlisted == 0 && census.is_balanced();
         let (unlisted, due) = (census.redundancy.drives_unlisted, census.plan.reshape_due);
         let done = if wishes.paused { self.pause(&census.plan) } else { self.execute(census.plan).await? };
-        // As long as the plan had, or garbage would grow while one plan follows the other.
+        // Give garbage collection as much time as the plan took, or garbage would accumulate during consecutive plans.
         let granted = if done.interrupted { Duration::ZERO } else { parts.clock.elapsed().since(began) };
         self.tidy(granted).await?;
         if let Some(asked) = wishes.rebalance.filter(|_| balanced) {
             let done = Operation::OrderRepair(RepairOrder::StopRebalancing(Some(asked)));
-            // Refused where somebody has asked for it once more meanwhile.
+            // Rejected if rebalancing was requested again in the meantime.
             let outcomes = self.parts.client.propose(vec![done]).await?;
-            tracing::info!(?outcomes, "all data is where the ring would put it");
+            tracing::info!(?outcomes, "rebalancing is complete");
         }
         Ok(match (done, truncated) {
             (Done { interrupted: true, .. }, _) => Next::Again,
@@ -333,7 +332,7 @@ impl Loop {
         })
     }
 
-    /// Nothing is moved, and it is said why.
+    /// Publishes the planned work as paused, without executing it.
     fn pause(&self, plan: &Plan) -> Done {
         self.parts.meter.update(|progress| {
             (progress.planned, progress.reshapes_planned) = (plan.positions(), plan.reshapes.len() as u64);
@@ -342,7 +341,7 @@ impl Loop {
         Done::default()
     }
 
-    /// Re-encodes a batch when its turn has come, unless the plan is over by then.
+    /// Re-encodes a batch once the rate limiter admits it, unless the plan is cancelled first.
     async fn reshape(&self, batch: &[Reshape], over: &CancellationToken) -> Reshaped {
         let urgency = match batch.iter().map(|reshape| reshape.margin).min() {
             Some(0) => Urgency::WithoutMargin,
@@ -360,7 +359,7 @@ impl Loop {
 
     async fn execute(&self, plan: Plan) -> Result<Done, RepairError> {
         if let Err(unsound) = plan::check(&plan) {
-            tracing::error!(%unsound, "a plan was not executed");
+            tracing::error!(%unsound, "a repair plan failed validation and was not executed; this is a bug");
             self.parts.meter.update(|progress| progress.last_failure = Some(unsound.to_string()));
             return Ok(Done { failed: 1, ..Done::default() });
         }
@@ -396,8 +395,8 @@ impl Loop {
         Ok(done)
     }
 
-    /// Returns when the rest of a plan is not to be begun: the daemon stops, or the drives are no longer those that it was
-    /// made for.
+    /// Completes when the rest of a plan should be abandoned: the daemon is stopping, or the drives or settings have
+    /// changed.
     async fn interrupted(&self) {
         tokio::select! {
             biased;
@@ -418,14 +417,14 @@ impl Loop {
                     progress.bytes_moved += bytes;
                 });
             }
-            // It is planned again, and whoever halted it says why it waits.
+            // The work is planned again, and the pause reports its own reason.
             Err(RepairError::Halted) => {}
             Err(RepairError::NoDrive(_)) => {
                 self.parts.meter.update(|progress| progress.waiting_for_a_drive += 1);
                 self.parts
                     .meter
                     .jobs()
-                    .waits(JobKind::Rebuild, "no drive is free for these stripes, or has room: add one".to_owned());
+                    .waits(JobKind::Rebuild, "no eligible drive has free space for these stripes; add one with `cairn drive add`".to_owned());
             }
             Err(error) => {
                 done.failed += 1;
@@ -448,9 +447,9 @@ impl Loop {
         });
     }
 
-    /// What needs no census: manifests without references, parts of ended uploads, garbage that is due, lost drives that
-    /// nothing is left of. There may be garbage for hours, and a lost drive must not wait for that: it is collected for one
-    /// interval, and for as long as is `granted` while no drive changes.
+    /// Runs the cleanup that needs no scan: unreferenced manifests, parts of finished uploads, garbage that is due, and
+    /// empty drives. There may be hours of garbage, and a rebuild must not wait for it. Collection therefore runs for
+    /// one interval, or for up to `granted` if the daemon is not woken.
     async fn tidy(&mut self, granted: Duration) -> Result<(), RepairError> {
         let client = &self.parts.client;
         self.abandoning.abandon(client).await?;
@@ -471,12 +470,12 @@ impl Loop {
                 break;
             }
         }
-        // A drive of a node that may come back may come back as well, unless it was emptied on purpose.
+        // In a cluster, a lost drive may return with its node, so only drained drives are removed.
         remove::remove(client, self.parts.standings.is_none()).await?;
         Ok(())
     }
 
-    /// Whether there is a reason to look again. It stays one.
+    /// Checks for a pending wake-up without consuming it.
     fn is_woken(&self) -> bool {
         self.wake.notified().now_or_never().inspect(|()| self.wake.notify_one()).is_some()
     }
@@ -493,6 +492,6 @@ struct Done {
     relocated: u64,
     condemned: u64,
     failed: u64,
-    /// Somebody called: whatever is left is planned anew.
+    /// The plan was cancelled, and the rest will be planned again.
     interrupted: bool,
 }

@@ -1,11 +1,12 @@
-//! What is wrong on drives although they list it: found by reading it back, and known until the log names another chunk in its place.
+//! Tracks chunks that are confirmed to be corrupt or missing, until the log replaces them.
 //!
 //! ```text
-//! readers ─> FaultQueue ─> read back on the device ─> known here ─> this daemon leads: in every census and plan
-//!                            (`reporting/examining`)   ^             └ another one leads: it is told (`reporting/telling`)
-//! scrubs, which have read it back ─────────────────────┘
+//! readers ─> FaultQueue ─> verify on the device ─> Damage ─> on the leader: included in every scan and plan
+//!                                                    ^     └ on a follower: forwarded to the leader
+//! scrubs (already verified) ─────────────────────────┘
 //! ```
-//! So nothing is forgotten with a plan that could not be carried out: while repair is paused, or no drive is free.
+//! Damage is therefore not forgotten when a plan cannot be executed, for example while repair is paused or no drive is
+//! free.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,30 +16,30 @@ use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{Row, RowError, RowSource};
 use tokio::sync::Notify;
 
-/// How much is known at most, at some 70 bytes each. What does not fit is found again, by the next reader or the next scrub.
+/// Maximum number of entries, at about 70 bytes each. Any excess is found again by a later read or scrub.
 const KNOWN_MAX: usize = 64 * 1024;
 
 /// A position of a stripe.
 pub type Position = (StripeId, u8);
 
-/// What one process knows to be wrong.
+/// The damage known to this process.
 #[derive(Debug, Default)]
 pub struct Damage {
     known: Mutex<BTreeMap<Position, Found>>,
     news: Notify,
 }
 
-/// A chunk that is wrong.
+/// A damaged chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Found {
-    /// The write that was.
+    /// The write that produced it.
     pub write: WriteId,
-    /// The log named it at this index.
+    /// A log index at which the stripe referenced it.
     pub index: LogIndex,
 }
 
 impl Damage {
-    /// A chunk is not there, or is there and wrong. Whether there was room to note it.
+    /// Records a missing or corrupt chunk. Returns `false` if the table is full.
     pub fn note(&self, position: Position, found: Found) -> bool {
         let mut known = self.known();
         if known.len() >= KNOWN_MAX && !known.contains_key(&position) {
@@ -52,29 +53,30 @@ impl Damage {
         true
     }
 
-    /// It is well again.
+    /// Removes a position whose chunk is readable again.
     pub fn forget(&self, position: &Position) {
         self.known().remove(position);
     }
 
-    /// Whether this is known of this write.
+    /// Whether this write is recorded as damaged.
     pub fn knows(&self, position: &Position, write: WriteId) -> bool {
         self.known().get(position).is_some_and(|found| found.write == write)
     }
 
-    /// Returns once something was noted since the last call.
+    /// Waits until new damage has been recorded since the last call.
     pub async fn news(&self) {
         self.news.notified().await;
     }
 
-    /// Up to `count` of what is known, behind a position; from the beginning without one.
+    /// Up to `count` damaged positions, starting after `after`.
     pub(crate) fn some(&self, after: Option<Position>, count: usize) -> Vec<Position> {
         use std::ops::Bound::{Excluded, Unbounded};
         let behind = (after.map_or(Unbounded, Excluded), Unbounded);
         self.known().range(behind).take(count).map(|(position, _)| *position).collect()
     }
 
-    /// What is wrong by these rows. What they name no more was rebuilt, and is forgotten; they are as of `index`.
+    /// Returns the damaged chunks that `rows`, which are at `index`, still reference. Entries for chunks that have been
+    /// replaced are dropped.
     pub fn by(&self, rows: &impl RowSource, index: LogIndex) -> Result<BTreeMap<Position, Found>, RowError> {
         let (known, mut rebuilt) = (self.known().clone(), BTreeSet::new());
         let mut wrong = BTreeMap::new();
@@ -94,7 +96,7 @@ impl Damage {
     }
 }
 
-/// What the log names at a position, and on which drive.
+/// The drive and chunk that the rows have at a position.
 pub(crate) fn named(
     rows: &impl RowSource,
     (stripe, position): Position,
@@ -112,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wrong_is_known_until_the_log_names_another_chunk() {
+    fn damage_is_tracked_until_the_chunk_is_replaced() {
         let write = |counter| WriteId { session: SessionId(1), counter };
         let (stripe, shape) = (
             StripeId(write(1)),
@@ -129,14 +131,14 @@ mod tests {
         let (damage, found) =
             (Damage::default(), |counter, index| Found { write: write(counter), index: LogIndex(index) });
         assert!(damage.note((stripe, 0), found(1, 5)) && damage.note((stripe, 2), found(3, 5)));
-        assert!(damage.note((StripeId(write(9)), 0), found(9, 5)), "of a stripe that is gone");
+        assert!(damage.note((StripeId(write(9)), 0), found(9, 5)), "the stripe no longer exists");
         let wrong = |rows: &MapRows, index| damage.by(rows, LogIndex(index)).unwrap().into_keys().collect::<Vec<_>>();
         assert_eq!(wrong(&rows, 5), [(stripe, 0), (stripe, 2)]);
-        assert_eq!(damage.some(None, 9).len(), 2, "the third was forgotten");
+        assert_eq!(damage.some(None, 9).len(), 2, "the third entry was dropped");
         positions[0].write = write(7);
         put(&mut rows, &positions);
         assert_eq!(wrong(&rows, 6), [(stripe, 2)], "one was rebuilt");
-        // Somebody has found the new one wrong by rows that are ahead of those here.
+        // Damage reported from rows that are newer than the local ones must be kept.
         assert!(damage.note((stripe, 1), found(8, 9)));
         assert_eq!(wrong(&rows, 8), [(stripe, 2)]);
         positions[1].write = write(8);
@@ -147,12 +149,12 @@ mod tests {
     }
 
     #[test]
-    fn there_is_room_for_so_much_and_no_more() {
+    fn damage_table_is_bounded() {
         let damage = Damage::default();
         let found = Found { write: WriteId { session: SessionId(1), counter: 1 }, index: LogIndex(1) };
         let position = |counter| (StripeId(WriteId { session: SessionId(2), counter }), 0);
         assert!((0..KNOWN_MAX as u64).all(|counter| damage.note(position(counter), found)));
         assert!(!damage.note(position(KNOWN_MAX as u64), found));
-        assert!(damage.note(position(3), found), "what is known may be noted again");
+        assert!(damage.note(position(3), found), "an existing entry can be recorded again");
     }
 }

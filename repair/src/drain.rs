@@ -1,5 +1,5 @@
-//! What it means to take drives out of use, as data: how much has to move, where there is room for it, and what the cluster
-//! survives afterwards. Judged before anything is asked for, and once more by the server that changes the drives' states.
+//! Plans a drain: how much data must move, whether the other drives have space for it, and what failures the cluster
+//! tolerates afterwards. Used for the preview, and again by the server before it changes the drives' states.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,78 +14,79 @@ use crate::census::{drive_states, standard, stripe_page};
 use crate::room::spare_bytes;
 use crate::supervise::zones;
 
-/// How many stripes are placed to see how far they spread.
+/// Number of sample stripes placed to estimate node fault tolerance.
 const SAMPLED_STRIPES: u64 = 256;
 
-/// How many chunks are read back to see how fast the drives are.
+/// Number of chunks read per drive to estimate its speed.
 const SAMPLED_CHUNKS: usize = 16;
 
-/// How long that may take.
+/// Time limit for that sample.
 const SAMPLING: Duration = Duration::from_secs(1);
 
 /// Each byte that moves is read, written and read back.
 const TIMES_OVER: u64 = 3;
 
-/// Where drives have their room: a number that those share whose directories lie on one device. None where it is not known; then
-/// each is taken to have a device of its own.
+/// Maps each drive to its device number, so that drives on the same device share their free space. A drive that is not
+/// listed is assumed to have its own device.
 pub type Devices = BTreeMap<DriveId, u64>;
 
-/// What is to move, and what follows.
+/// The effect of a drain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DrainPlan {
-    /// The drives that are to be emptied.
+    /// The drives to empty.
     pub drives: BTreeSet<DriveId>,
-    /// Chunks on them.
+    /// Number of chunks on them.
     pub chunks: u64,
-    /// Their bytes.
+    /// Their total size.
     pub bytes: u64,
-    /// Active drives that are left.
+    /// Number of active drives that remain.
     pub drives_left: usize,
-    /// What these may be filled with.
+    /// The usable free space on the remaining drives.
     pub room_bytes: u64,
-    /// How many drives may be lost afterwards, as now.
+    /// Number of drive failures tolerated, which a drain does not change.
     pub survives_drives: usize,
-    /// How many nodes may be lost now.
+    /// Number of node failures tolerated now.
     pub survives_nodes_now: usize,
-    /// How many nodes may be lost afterwards.
+    /// Number of node failures tolerated afterwards.
     pub survives_nodes_then: usize,
 }
 
-/// Why drives cannot be drained. Nothing was changed.
+/// Why drives cannot be drained.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CannotDrain {
     /// Each position of a stripe needs a drive of its own.
     #[error(
-        "data is coded {geometry}, which takes {} drives, and {left} would be left: add drives first (cairn drive add)",
+        "the {geometry} geometry needs {} drives, but only {left} would remain; add drives first (cairn \
+         drive add)",
         geometry.positions()
     )]
     TooFewDrives {
-        /// The widest geometry there is.
+        /// The widest geometry in use.
         geometry: Geometry,
-        /// How many drives would be left.
+        /// Number of drives that would remain.
         left: usize,
     },
-    /// The others have no room for it.
+    /// The remaining drives have too little free space.
     #[error(
-        "{bytes} bytes have to move, and the other drives have room for {room_bytes}: delete something, or add drives"
+        "{bytes} bytes must move, but the other drives have only {room_bytes} free; delete objects or add drives"
     )]
     TooLittleRoom {
-        /// What has to move.
+        /// The bytes to move.
         bytes: u64,
-        /// What the others take, a reserve for writers aside.
+        /// The free space on the other drives, excluding the headroom for clients.
         room_bytes: u64,
     },
-    /// What was on a lost drive is rebuilt by itself, and a removed one holds nothing.
+    /// A lost drive is rebuilt automatically, and a removed one is empty.
     #[error("drive {drive} is {}: only a drive that is in use can be drained", format!("{state:?}").to_lowercase())]
     NotInUse {
-        /// Which drive.
+        /// The drive.
         drive: DriveId,
-        /// What the log says of it.
+        /// Its state.
         state: DriveState,
     },
 }
 
-/// Judges what it means to drain these drives. Those that are being drained already may be among them.
+/// Plans draining the `leaving` drives, which may include some that are already draining.
 pub async fn plan(
     rows: &(impl RowSource + Sync),
     drives: &Drives,
@@ -104,7 +105,7 @@ pub async fn plan(
     }
     let stays = |(drive, row): &(&DriveId, &DriveRow)| row.state == DriveState::Active && !leaving.contains(drive);
     let staying: BTreeSet<DriveId> = states.iter().filter(stays).map(|(drive, _)| *drive).collect();
-    // With so many left nothing can be too wide, and no stripe has to be looked at.
+    // With `POSITIONS_MAX` drives or more, every geometry fits and no stripe needs to be read.
     if staying.len() < POSITIONS_MAX {
         let geometry = widest(rows, leaving).await?;
         if staying.len() < geometry.positions() {
@@ -140,7 +141,7 @@ pub async fn plan(
     }))
 }
 
-/// What lies on drives that stay in use, whether others could do without them or not.
+/// Describes the contents of drives that stay in use, without checking whether they could be drained.
 pub fn untouched(rows: &impl RowSource, drives: &BTreeSet<DriveId>) -> Result<DrainPlan, RowError> {
     let mut there = DriveLedgerRow::default();
     for drive in drives {
@@ -160,7 +161,7 @@ pub fn untouched(rows: &impl RowSource, drives: &BTreeSet<DriveId>) -> Result<Dr
     })
 }
 
-/// The widest geometry of what lies on these drives and of what is written from now on.
+/// The widest geometry among the stripes on these drives and the STANDARD profile.
 async fn widest(rows: &(impl RowSource + Sync), leaving: &BTreeSet<DriveId>) -> Result<Geometry, RowError> {
     let mut widest = standard(rows)?;
     let mut after = None;
@@ -176,12 +177,12 @@ async fn widest(rows: &(impl RowSource + Sync), leaving: &BTreeSet<DriveId>) -> 
             Some((last, _)) => Some(*last),
             None => return Ok(widest),
         };
-        // There may be millions, and others want to be served.
+        // There may be millions of stripes, so let other tasks run.
         tokio::task::yield_now().await;
     }
 }
 
-/// What these drives may be filled with. Drives that share a device share its room.
+/// The usable free space of these drives, counting each device once.
 fn room(drives: &Drives, devices: &Devices, staying: &BTreeSet<DriveId>) -> u64 {
     let (mut shared, mut own) = (BTreeMap::new(), 0u64);
     for drive in staying {
@@ -200,10 +201,10 @@ fn room(drives: &Drives, devices: &Devices, staying: &BTreeSet<DriveId>) -> u64 
     shared.into_values().fold(own, u64::saturating_add)
 }
 
-/// How many nodes may be lost at once, whichever they are.
+/// The number of simultaneous node failures tolerated in the worst case.
 fn survives_nodes(ring: &Ring, nodes: &BTreeMap<DriveId, NodeId>, geometry: Geometry) -> usize {
     let survives = |sample: u64| {
-        // Any ids do: they are only points on the ring.
+        // The ids are arbitrary: they only select points on the ring.
         let stripe = StripeId(WriteId { session: SessionId(0), counter: sample });
         let placed = ring.place(stripe, geometry.positions(), &|_| true).ok()?;
         let mut held: BTreeMap<NodeId, usize> = BTreeMap::new();
@@ -222,8 +223,8 @@ fn survives_nodes(ring: &Ring, nodes: &BTreeMap<DriveId, NodeId>, geometry: Geom
     (0..SAMPLED_STRIPES).filter_map(survives).min().unwrap_or(0)
 }
 
-/// How fast these drives could be emptied, by how fast they read back some of what they hold; none where nothing is there, or
-/// nothing answers in time.
+/// Estimates the drain rate in bytes per second by reading a sample of chunks. Returns `None` if nothing could be read
+/// in time.
 pub async fn speed(drives: &Drives, leaving: &BTreeSet<DriveId>, clock: &dyn Clock) -> Option<u64> {
     let began = clock.elapsed();
     let mut read = 0u64;
@@ -238,7 +239,7 @@ pub async fn speed(drives: &Drives, leaving: &BTreeSet<DriveId>, clock: &dyn Clo
             }
         }
     };
-    // What was read until then says enough.
+    // On a timeout, use what was read so far.
     drop(tokio::time::timeout(SAMPLING, sampling).await);
     let millis = u64::try_from(clock.elapsed().since(began).as_millis()).unwrap_or(u64::MAX).max(1);
     Some(read.saturating_mul(1000) / millis / TIMES_OVER).filter(|&speed| speed > 0)

@@ -1,4 +1,4 @@
-//! Why a pass could not go on. The next one begins from the rows again, so nothing is lost by stopping.
+//! Errors of a repair pass. The next pass starts from the rows again, so no error loses work.
 
 use cairn_core::{ChunkError, DriveId, StripeId};
 use cairn_metadata::{ProposeError, ReadError};
@@ -7,53 +7,53 @@ use cairn_state_machine::{Refusal, RowError};
 
 use crate::pace::Halted;
 
-/// What stopped a pass or one step of it.
+/// Why a pass or one of its steps failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RepairError {
     /// The metadata could not be read. Try again in the next pass.
-    #[error("metadata cannot be read")]
+    #[error("cannot read the metadata")]
     Read(#[from] ReadError),
-    /// Rows make no sense. A person must look: nothing is repaired on the strength of a damaged row.
-    #[error("metadata is damaged")]
+    /// A row is corrupt. An operator must investigate; nothing is repaired based on a corrupt row.
+    #[error("the metadata is corrupt")]
     Rows(#[from] RowError),
-    /// A change could not be proposed; it may have happened. The next pass sees.
-    #[error("a change could not be proposed")]
+    /// A proposal failed or has an unknown outcome. The next pass sees whether it took effect.
+    #[error("cannot commit a metadata change")]
     Propose(#[from] ProposeError),
-    /// The state machine did not want it: something changed since the plan was made.
-    #[error("refused: {0}")]
+    /// The state machine rejected a change because the rows changed after it was planned.
+    #[error("rejected: {0}")]
     Refused(Refusal),
-    /// A drive did not answer. Its positions wait for the next pass.
+    /// A drive request failed. Its positions are retried in the next pass.
     #[error("a drive failed")]
     Drive(#[from] ChunkError),
-    /// Fewer than k chunks are left: the bytes are gone until a drive comes back.
+    /// Fewer than k chunks are readable. The data is unavailable until a drive returns.
     #[error("{stripe} cannot be decoded: {what}")]
     Undecodable {
-        /// Which stripe.
+        /// The stripe.
         stripe: StripeId,
-        /// What is missing.
+        /// The decoding error.
         what: String,
     },
-    /// A stripe's table of contents does not name everything that lives in it. It stays where it is, and a person must
-    /// look: nothing is moved away from bytes that somebody may still need.
-    #[error("{counted} extents live in {stripe}, and its table of contents names {named} of them")]
+    /// A stripe's table of contents omits some of its live extents. The stripe is left in place, because its data may
+    /// still be needed, and an operator must investigate.
+    #[error("{stripe} has {counted} live extents, but its table of contents lists only {named} of them")]
     Unnamed {
-        /// Which stripe.
+        /// The stripe.
         stripe: StripeId,
-        /// How many extents live there by the rows.
+        /// Number of live extents according to the rows.
         counted: usize,
-        /// How many of them its table names.
+        /// Number of those in the table of contents.
         named: usize,
     },
-    /// Nothing is moved at the moment: an operator has paused repair, or the daemon ends. It is planned again.
-    #[error("nothing is moved at the moment")]
+    /// Repair is paused or the daemon is stopping. The work is planned again.
+    #[error("repair is paused or stopping")]
     Halted,
-    /// No drive is left to place the position on. It waits for one.
-    #[error("no drive is free for a position of {0}")]
+    /// No drive is eligible for the position. It waits until one is.
+    #[error("no eligible drive for a position of {0}")]
     NoDrive(StripeId),
-    /// A stripe could not be placed or committed. What was to be in it stays where it is.
-    #[error("a stripe could not be written")]
+    /// A new stripe could not be placed or committed. Its extents stay where they are.
+    #[error("cannot write a stripe")]
     Place(#[from] PlaceError),
-    /// The drive read something else back than was written. Its position goes elsewhere.
+    /// A drive failed read-back verification. The position is written to another drive.
     #[error("drive {0} does not read back what was written")]
     ReadBack(DriveId),
 }

@@ -1,5 +1,5 @@
-//! The ways to act: each takes one step of a plan, proposes what it did, and believes only what the log and the drives
-//! answered.
+//! Executes the steps of a plan. Each step is complete only when the drives have verified the data and the log has
+//! committed the change.
 
 pub mod abandon;
 pub mod collect;

@@ -1,13 +1,13 @@
-//! What is away at the moment, and what that makes of each stripe and of each object.
+//! Tracks what is unavailable, and derives the health of each stripe and object from it.
 //!
-//! A census finds, stripe by stripe, what cannot be read. Kept are not the stripes, of which one lost drive exposes millions,
-//! but the reasons: drives that give nothing, and single chunks that are gone from drives that answer. With them any row says by
-//! itself how safe it is, also one that has been moved since.
+//! One lost drive degrades millions of stripes, so the scan records only the causes: unavailable drives, and individual
+//! chunks missing from drives that respond. The health of any stripe row, even one that has moved since, follows from
+//! these.
 //!
 //! ```text
-//! census -> Away { drives, chunks } --nothing is away--> every object is whole: the ledger's totals, at no cost
-//!                                   \-something is-----> walk over all versions, in steps -> Exposure (count)
-//!                                                   \--> pages of what cannot be read, by name
+//! scan -> Unavailable { drives, chunks } --empty------> every object is intact; the totals come from the ledger
+//!                                        \-not empty--> walk all versions in steps -> HealthReport (count)
+//!                                                   \-> list the unreadable objects page by page
 //! ```
 
 pub mod count;
@@ -19,19 +19,18 @@ use std::collections::BTreeMap;
 use cairn_core::{ChunkName, DriveId, StripeId, WallTime};
 use cairn_state_machine::rows::stripe::StripeRow;
 
-/// The most single chunks that are remembered as gone: some MiB. Of more it is said that there are more.
+/// Maximum number of missing chunks recorded: a few MiB. Beyond that the set is marked as truncated.
 const CHUNKS_MAX: usize = 65_536;
 
-/// Why a drive gives nothing.
+/// An unavailable drive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Absence {
-    /// Since when.
     since: WallTime,
-    /// Whether it only does not answer; otherwise the log has given it up.
+    /// Whether it is merely unresponsive, as opposed to declared lost.
     silent: bool,
 }
 
-/// What stripes name and nobody can read.
+/// The drives and chunks that stripes reference but that cannot be read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Away {
     drives: BTreeMap<DriveId, Absence>,
@@ -39,16 +38,16 @@ pub struct Away {
     more: bool,
 }
 
-/// How safe something is: a stripe, or an object by the worst of its stripes.
+/// The health of a stripe, or of an object as given by its worst stripe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Standing {
-    /// It survives as many losses as its geometry promises.
+    /// It has the full redundancy of its geometry.
     Whole,
-    /// It survives fewer: so many.
+    /// It has reduced redundancy and tolerates this many further losses.
     Survives(u8),
-    /// It cannot be read before drives answer again.
+    /// It is unreadable until drives respond again.
     Unreachable,
-    /// It cannot be read any more.
+    /// It is unrecoverable.
     Lost,
 }
 
@@ -62,29 +61,29 @@ impl Standing {
         }
     }
 
-    /// The worse of two: what an object is whose bytes lie in both.
+    /// The worse of the two values.
     pub fn worse(self, other: Self) -> Self {
         if other.severity() > self.severity() { other } else { self }
     }
 
-    /// Whether its bytes can be read now.
+    /// Whether the data can be read now.
     pub fn is_readable(self) -> bool {
         matches!(self, Self::Whole | Self::Survives(_))
     }
 }
 
 impl Away {
-    /// A drive that should answer does not, and a stripe has a chunk there.
+    /// Records an unresponsive drive that holds a referenced chunk.
     pub fn silent(&mut self, drive: DriveId, now: WallTime) {
         self.drives.entry(drive).or_insert(Absence { since: now, silent: true });
     }
 
-    /// A stripe has a chunk on a drive that the log has given up.
+    /// Records a lost drive that holds a referenced chunk.
     pub fn given_up(&mut self, drive: DriveId, since: WallTime) {
         self.drives.entry(drive).or_insert(Absence { since, silent: false });
     }
 
-    /// A drive answers and does not have this chunk, or has it damaged.
+    /// Records a chunk that is missing or corrupt on a responsive drive.
     pub fn gone(&mut self, chunk: ChunkName, now: WallTime) {
         if self.chunks.len() < CHUNKS_MAX {
             self.chunks.insert(chunk, now);
@@ -93,7 +92,7 @@ impl Away {
         }
     }
 
-    /// What was away before, is so since then.
+    /// Keeps the earlier timestamps of everything that was already unavailable.
     pub fn remember(&mut self, before: &Self) {
         for (drive, absence) in &mut self.drives {
             if let Some(known) = before.drives.get(drive) {
@@ -107,22 +106,22 @@ impl Away {
         }
     }
 
-    /// Since when the first of it is away.
+    /// The earliest time at which any of it became unavailable.
     pub fn oldest(&self) -> Option<WallTime> {
         self.drives.values().map(|absence| absence.since).chain(self.chunks.values().copied()).min()
     }
 
-    /// Whether everything that stripes name can be read.
+    /// Whether every referenced chunk is readable.
     pub fn is_nothing(&self) -> bool {
         self.drives.is_empty() && self.chunks.is_empty()
     }
 
-    /// Whether more chunks are gone than are remembered, so that fewer objects are found exposed than are.
+    /// Whether more chunks are missing than were recorded, so that degraded objects are undercounted.
     pub fn is_cut_short(&self) -> bool {
         self.more
     }
 
-    /// What this makes of a stripe.
+    /// The health of a stripe.
     pub fn standing(&self, id: StripeId, row: &StripeRow) -> Standing {
         let (mut missing, mut silent) = (0, 0);
         for (position, placed) in (0u8..).zip(&row.positions) {
@@ -161,7 +160,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_stripe_is_judged_by_what_is_away() {
+    fn stripe_health_follows_from_unavailable_chunks() {
         let (id, row) = stripe(1, [1, 2, 3, 4]);
         let mut away = Away::default();
         assert!(away.is_nothing() && away.oldest().is_none());
@@ -172,18 +171,18 @@ pub(crate) mod tests {
         away.given_up(DriveId(2), WallTime(30));
         assert_eq!(away.standing(id, &row), Standing::Survives(0));
         away.gone(row.chunk(id, 2).unwrap(), WallTime(60));
-        assert_eq!(away.standing(id, &row), Standing::Unreachable, "one of the three may come back");
+        assert_eq!(away.standing(id, &row), Standing::Unreachable, "one of the three may return");
         away.gone(row.chunk(id, 3).unwrap(), WallTime(60));
         assert_eq!(away.standing(id, &row), Standing::Lost);
         assert_eq!(away.oldest(), Some(WallTime(30)));
-        // A position that was placed anew is another chunk.
+        // A rebuilt position is a different chunk.
         let mut moved = row.clone();
         moved.positions[3] = PlacedChunk { drive: DriveId(5), write: WriteId { session: SessionId(1), counter: 7 } };
         assert_eq!(away.standing(id, &moved), Standing::Unreachable);
     }
 
     #[test]
-    fn what_stays_away_is_as_old_as_when_it_was_first_seen() {
+    fn first_seen_time_carries_over_between_scans() {
         let (id, row) = stripe(1, [1, 2, 3, 4]);
         let chunk = row.chunk(id, 0).unwrap();
         let mut first = Away::default();
@@ -201,7 +200,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn standings_are_ordered_and_chunks_are_bounded() {
+    fn health_is_ordered_and_chunks_are_bounded() {
         use Standing::{Lost, Survives, Unreachable, Whole};
         for pair in [Whole, Survives(9), Survives(1), Survives(0), Unreachable, Lost].windows(2) {
             assert_eq!((pair[0].worse(pair[1]), pair[1].worse(pair[0])), (pair[1], pair[1]));

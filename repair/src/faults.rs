@@ -1,7 +1,7 @@
-//! What readers had to decode around, on its way to whoever looks at it again.
+//! A queue of the chunk faults that readers hit, waiting to be verified.
 //!
-//! Bounded: a drive that fails every read would otherwise fill memory with the same news. What does not fit is reported again, by the
-//! next reader or the next scrub.
+//! The queue is bounded, because a drive that fails every read would otherwise exhaust memory. A dropped report is
+//! repeated by a later read or scrub.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -12,10 +12,10 @@ use tokio::sync::Notify;
 
 use crate::damage::Position;
 
-/// The most reports that wait. At some 40 bytes each, a few hundred KiB.
+/// Maximum number of queued reports: a few hundred KiB at about 40 bytes each.
 const WAITING_MAX: usize = 8 * 1024;
 
-/// Reports that wait for the daemon. Shared by everyone who reads.
+/// Unverified fault reports, shared by all readers.
 #[derive(Debug, Default)]
 pub struct FaultQueue {
     waiting: Mutex<BTreeSet<Position>>,
@@ -23,17 +23,17 @@ pub struct FaultQueue {
 }
 
 impl FaultQueue {
-    /// Takes what waits.
+    /// Takes all queued reports.
     pub fn take(&self) -> BTreeSet<Position> {
         std::mem::take(&mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// How many reports wait.
+    /// The number of queued reports.
     pub fn waiting(&self) -> usize {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
 
-    /// Returns once something was reported since the last call.
+    /// Waits until a report has arrived since the last call.
     pub async fn arrived(&self) {
         self.arrived.notified().await;
     }
@@ -41,9 +41,9 @@ impl FaultQueue {
 
 impl Faults for FaultQueue {
     fn report(&self, stripe: StripeId, position: u8, drive: DriveId, error: &ChunkError) {
-        // A drive that is busy or unreachable for the moment has lost nothing yet: the log decides when it has.
+        // A busy or unreachable drive has lost nothing until the log declares it lost.
         let lasting = matches!(error, ChunkError::NotFound(..) | ChunkError::Damaged { .. });
-        tracing::debug!(%stripe, position, %drive, %error, lasting, "a reader decoded around a chunk");
+        tracing::debug!(%stripe, position, %drive, %error, lasting, "degraded read: a chunk was unreadable");
         if !lasting {
             return;
         }

@@ -1,8 +1,8 @@
-//! What repair has to do, job by job: how much is left, how much was done, how fast that went, and so when it will be done.
+//! Tracks the progress of each kind of repair job: the work done and remaining, the rate, and the estimated time left.
 //!
-//! What is left is counted by each census, over all stripes and not only over those that fit into a plan, or by whoever does what no
-//! census sees; what is done until the next count is taken off. The time that is left is what is left by the speed of the last minute,
-//! and nothing where nothing has moved lately: a guess would be believed.
+//! Each scan counts the remaining work over all stripes, not only those in its plan; jobs that the scan does not cover
+//! report their own. Completed work is subtracted until the next count. The estimate uses the rate of the last minute,
+//! and is omitted if nothing has moved in that time.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,76 +11,76 @@ use std::time::Duration;
 use cairn_core::Elapsed;
 use serde::{Deserialize, Serialize};
 
-/// Over how long the speed is measured.
+/// The window over which the rate is measured.
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// Steps that end within so short a time are counted together, which bounds how many are remembered.
+/// Steps that finish within this time share one sample, which bounds the number of samples.
 const GRAIN: Duration = Duration::from_millis(500);
 
-/// Why nothing moves while an operator has paused repair.
-pub const PAUSED: &str = "repair is paused: cairn repair resume";
+/// The wait reason shown while repair is paused.
+pub const PAUSED: &str = "repair is paused; run `cairn repair resume`";
 
 /// The kinds of jobs, the most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum JobKind {
-    /// Chunks that are missing are made again.
+    /// Rebuilds missing chunks.
     Rebuild,
-    /// Stripes are coded anew, for fewer drives or for more.
+    /// Re-encodes stripes for fewer or more drives.
     Recode,
-    /// Chunks leave drives that are drained.
+    /// Moves chunks off draining drives.
     Drain,
-    /// Chunks go to where the ring would put them.
+    /// Moves chunks to the drives that the ring assigns.
     Rebalance,
-    /// Buckets that were given another profile are written anew. What is left counts versions that are still to be looked at.
+    /// Rewrites buckets whose profile has changed. The remaining work counts versions not yet examined.
     Profile,
-    /// What lives in stripes that are mostly dead, or small, goes into full ones.
+    /// Rewrites mostly dead or small stripes into full ones.
     Compact,
-    /// Small objects leave the metadata for a stripe that they fill.
+    /// Packs inline extents into stripes.
     Pack,
-    /// Deleted chunks are taken off the drives.
+    /// Deletes garbage chunks from the drives.
     Collect,
 }
 
 impl JobKind {
-    /// Whether each census counts what is left of it. Of the others that is said by whoever does them.
+    /// Whether the scan counts this job's remaining work. The other jobs report it themselves.
     fn is_counted(self) -> bool {
         !matches!(self, Self::Profile | Self::Compact | Self::Pack)
     }
 }
 
-/// One job, as it is now.
+/// The current status of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
-    /// What is done.
+    /// The kind of job.
     pub kind: JobKind,
-    /// Chunks that are done, since the daemon leads.
+    /// Chunks completed since this daemon became the leader.
     pub chunks_done: u64,
-    /// Their bytes.
+    /// Their total size.
     pub bytes_done: u64,
-    /// Chunks that are left.
+    /// Chunks remaining.
     pub chunks_left: u64,
-    /// Their bytes.
+    /// Their total size.
     pub bytes_left: u64,
-    /// How fast it went in the last minute; none where nothing moved.
+    /// The rate over the last minute, or `None` if nothing moved.
     pub bytes_per_second: Option<u64>,
-    /// How long the rest takes at that speed.
+    /// The estimated time left at that rate.
     pub seconds_left: Option<u64>,
-    /// Why it does not go on, where it does not.
+    /// Why the job is blocked, if it is.
     pub waits: Option<String>,
 }
 
-/// Chunks and their bytes.
+/// A number of chunks and their total size.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Amount {
-    /// How many.
+    /// Number of chunks.
     pub chunks: u64,
-    /// How many bytes they have together.
+    /// Their total size.
     pub bytes: u64,
 }
 
 impl Amount {
-    /// So many chunks of so many bytes each.
+    /// An amount of equally sized chunks.
     pub fn of(chunks: usize, chunk_bytes: u32) -> Self {
         Self { chunks: chunks as u64, bytes: chunks as u64 * u64::from(chunk_bytes) }
     }
@@ -96,23 +96,23 @@ impl Amount {
     }
 }
 
-/// What a census found to be done.
+/// The outstanding work found by a scan.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Backlog(BTreeMap<JobKind, Amount>);
 
 impl Backlog {
-    /// So much more is to be done.
+    /// Adds outstanding work.
     pub fn count(&mut self, kind: JobKind, amount: Amount) {
         self.0.entry(kind).or_default().add(amount);
     }
 
-    /// How much is to be done of one kind.
+    /// The outstanding work of one kind.
     pub fn of(&self, kind: JobKind) -> Amount {
         self.0.get(&kind).copied().unwrap_or_default()
     }
 }
 
-/// All jobs, shared between the daemon and whoever asks.
+/// The progress of all jobs. Clones share state.
 #[derive(Debug, Clone, Default)]
 pub struct Jobs(Arc<Mutex<BTreeMap<JobKind, Progress>>>);
 
@@ -125,7 +125,7 @@ struct Progress {
 }
 
 impl Jobs {
-    /// Those of which something is left, or was done.
+    /// The jobs that have completed or remaining work.
     pub fn all(&self, now: Elapsed) -> Vec<Job> {
         let job = |(&kind, progress): (&JobKind, &Progress)| {
             let speed = progress.tempo.bytes_per_second(now);
@@ -145,13 +145,13 @@ impl Jobs {
         self.lock().iter().filter(|(_, found)| found.done.chunks + found.left.chunks > 0).map(job).collect()
     }
 
-    /// How fast chunks were moved or made anew in the last minute; none where none were.
+    /// The rate at which chunks were moved or rebuilt in the last minute, if any were.
     pub fn bytes_per_second(&self, now: Elapsed) -> Option<u64> {
         let moving = |kind: &JobKind| kind.is_counted() && *kind != JobKind::Collect;
         self.lock().iter().filter(|(kind, _)| moving(kind)).filter_map(|(_, job)| job.tempo.bytes_per_second(now)).max()
     }
 
-    /// What a census has counted is what is left.
+    /// Replaces the remaining work with a scan's counts.
     pub(crate) fn found(&self, backlog: &Backlog) {
         let mut jobs = self.lock();
         let counted = jobs.iter_mut().filter(|(kind, _)| kind.is_counted());
@@ -161,7 +161,7 @@ impl Jobs {
         }
     }
 
-    /// From now on the time counts.
+    /// Starts measuring a job's rate.
     pub(crate) fn begin(&self, kind: JobKind, now: Elapsed) {
         let mut jobs = self.lock();
         let progress = jobs.entry(kind).or_default();
@@ -169,18 +169,19 @@ impl Jobs {
         progress.tempo.begin(now);
     }
 
-    /// So much is left of what no census counts, and from now on the time counts.
+    /// Sets the remaining work of a job that the scan does not count, and starts measuring its rate.
     pub(crate) fn plan(&self, kind: JobKind, left: Amount, now: Elapsed) {
         self.begin(kind, now);
         self.lock().entry(kind).or_default().left = left;
     }
 
-    /// So much is done.
+    /// Records completed work.
     pub(crate) fn did(&self, kind: JobKind, amount: Amount, now: Elapsed) {
         self.passed(kind, amount, amount, now);
     }
 
-    /// So much was looked at, and less of it had to be done: the time that is left goes by what was looked at.
+    /// Records work that was examined, of which only `done` had to be rewritten. The estimate is based on the amount
+    /// examined.
     pub(crate) fn passed(&self, kind: JobKind, looked_at: Amount, done: Amount, now: Elapsed) {
         let mut jobs = self.lock();
         let progress = jobs.entry(kind).or_default();
@@ -189,19 +190,19 @@ impl Jobs {
         progress.tempo.add(looked_at.bytes, now);
     }
 
-    /// It does not go on, and this is why.
+    /// Records why a job is blocked.
     pub(crate) fn waits(&self, kind: JobKind, why: String) {
         self.lock().entry(kind).or_default().waits = Some(why);
     }
 
-    /// Nothing that moves data goes on, and this is why.
+    /// Records why all jobs that move data are blocked.
     pub(crate) fn all_wait(&self, why: &str) {
         let mut jobs = self.lock();
         let moving = jobs.iter_mut().filter(|(kind, _)| **kind != JobKind::Collect);
         moving.for_each(|(_, progress)| progress.waits = Some(why.to_owned()));
     }
 
-    /// Another daemon leads: what is known here grows old.
+    /// Clears all progress when another daemon becomes the leader.
     pub(crate) fn forget(&self) {
         self.lock().clear();
     }
@@ -211,13 +212,13 @@ impl Jobs {
     }
 }
 
-/// What was done when. The first entry is where the time begins, and counts for nothing.
+/// Samples of bytes completed over time. The first sample only marks the start of the window.
 #[derive(Debug, Default)]
 struct Tempo(VecDeque<(Elapsed, u64)>);
 
 impl Tempo {
     fn begin(&mut self, now: Elapsed) {
-        // A rest that is shorter than the window is part of how fast it goes.
+        // Pauses shorter than the window count toward the rate.
         if self.0.back().is_none_or(|(last, _)| now.since(*last) > WINDOW) {
             self.0.clear();
             self.0.push_back((now, 0));
@@ -243,7 +244,7 @@ impl Tempo {
         let bytes: u64 = self.0.iter().skip(1).map(|(_, bytes)| bytes).sum();
         let span = now.since(*first);
         let millis = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-        // What one step took says little.
+        // A single step is too little to estimate a rate.
         (span >= GRAIN).then(|| bytes.saturating_mul(1000) / millis).filter(|&speed| speed > 0)
     }
 }
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_is_told_by_what_was_measured_and_never_guessed() {
+    fn time_left_is_estimated_only_from_recent_progress() {
         let (jobs, mut backlog) = (Jobs::default(), Backlog::default());
         backlog.count(JobKind::Drain, Amount::of(100, MIB));
         jobs.found(&backlog);
@@ -273,7 +274,7 @@ mod tests {
         assert_eq!((found.chunks_done, found.chunks_left), (20, 80));
         assert_eq!((found.bytes_per_second, found.seconds_left), (Some(2 << 20), Some(40)));
         let found = told(100);
-        assert_eq!((found.bytes_per_second, found.seconds_left), (None, None), "it has stood still for too long");
+        assert_eq!((found.bytes_per_second, found.seconds_left), (None, None), "no progress within the window");
         jobs.found(&Backlog::default());
         assert_eq!(told(100).chunks_left, 0);
         jobs.forget();
@@ -281,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_minute_counts_and_little_is_remembered() {
+    fn rate_uses_last_minute_with_bounded_samples() {
         let jobs = Jobs::default();
         jobs.begin(JobKind::Rebuild, at(0));
         for second in 1..=600u64 {
@@ -295,25 +296,25 @@ mod tests {
     }
 
     #[test]
-    fn what_no_census_counts_is_left_until_whoever_does_it_says_so() {
+    fn scan_does_not_reset_self_reported_jobs() {
         let jobs = Jobs::default();
         jobs.plan(JobKind::Profile, Amount::of(100, MIB), at(0));
         jobs.passed(JobKind::Profile, Amount::of(20, MIB), Amount::of(5, MIB), at(10));
         jobs.found(&Backlog::default());
         let found = jobs.all(at(10)).remove(0);
         assert_eq!((found.chunks_done, found.chunks_left, found.seconds_left), (5, 80, Some(40)));
-        assert_eq!(jobs.bytes_per_second(at(10)), None, "what was only looked at says nothing of how fast chunks move");
+        assert_eq!(jobs.bytes_per_second(at(10)), None, "examined data does not count toward the move rate");
         jobs.plan(JobKind::Profile, Amount::default(), at(11));
         assert_eq!(jobs.all(at(11))[0].chunks_left, 0);
     }
 
     #[test]
-    fn why_a_job_waits_is_told_while_something_is_left() {
+    fn wait_reason_is_shown_only_while_work_remains() {
         let (jobs, mut backlog) = (Jobs::default(), Backlog::default());
         backlog.count(JobKind::Drain, Amount::of(1, MIB));
         jobs.found(&backlog);
-        jobs.waits(JobKind::Drain, "no drive has room".to_owned());
-        assert_eq!(jobs.all(at(0))[0].waits.as_deref(), Some("no drive has room"));
+        jobs.waits(JobKind::Drain, "no drive has free space".to_owned());
+        assert_eq!(jobs.all(at(0))[0].waits.as_deref(), Some("no drive has free space"));
         jobs.did(JobKind::Drain, Amount::of(1, MIB), at(1));
         assert_eq!(jobs.all(at(1))[0].waits, None);
     }

@@ -1,5 +1,5 @@
-//! Who repairs: the one session that holds the lease, as the rows have it. A lease ends with its session, by the log and
-//! never by a time stamp, so a daemon that died is followed once its session has expired.
+//! Elects the repair leader: the session that holds the repair lease. A lease ends only with its session, never by a
+//! timestamp, so a crashed daemon is succeeded once its session expires.
 
 use cairn_core::{LogIndex, NodeId, SessionId};
 use cairn_metadata::Client;
@@ -9,43 +9,43 @@ use serde::Serialize;
 
 use crate::error::RepairError;
 
-/// The daemon that acts for all.
+/// The daemon that holds the lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Leader {
     /// Its session.
     pub session: SessionId,
-    /// Where it runs: whoever wants to know how safe the data is asks there.
+    /// Its node, which has the redundancy status.
     pub node: NodeId,
-    /// Since when.
+    /// The log index at which it took the lease.
     pub since: LogIndex,
 }
 
-/// What this process's daemon is to the others.
+/// The role of this process's daemon.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub enum Leadership {
-    /// It has not looked yet, or could not.
+    /// The lease has not been checked yet, or the check failed.
     #[default]
     Unknown,
-    /// It acts, and what its meter says was counted here.
+    /// It holds the lease, and its status is authoritative.
     Leading,
-    /// Another one acts. The meter here says nothing of the data.
+    /// Another daemon holds the lease. The local status has no redundancy data.
     Following(Leader),
 }
 
-/// Who holds the lease by these rows; none between the end of one holder and the next.
+/// The current lease holder, if any.
 pub fn leader(rows: &impl RowSource) -> Result<Option<Leader>, RowError> {
     let Some(lease) = LeaseRow::get(rows, &Lease::Repair)? else { return Ok(None) };
     let session = SessionRow::get(rows, &lease.holder)?;
     Ok(session.map(|row| Leader { session: lease.holder, node: row.node, since: lease.since }))
 }
 
-/// Whether this client's session holds the lease, by rows that may be a moment old. Enough to begin by: whatever is done on
-/// the strength of it is judged again by the log.
+/// Whether this client's session holds the lease, according to possibly stale rows. That is enough to start work,
+/// because the state machine validates every change.
 pub(crate) fn holds(client: &Client) -> Result<bool, RowError> {
     Ok(leader(&client.read_stale())?.is_some_and(|leader| leader.session == client.session()))
 }
 
-/// Takes the lease where nobody has it.
+/// Takes the lease if it is free.
 pub(crate) async fn take(client: &Client) -> Result<Leadership, RepairError> {
     let session = client.session();
     let view = client.read().await?;
@@ -56,7 +56,7 @@ pub(crate) async fn take(client: &Client) -> Result<Leadership, RepairError> {
         Some(leader) => Ok(Leadership::Following(leader)),
         None => {
             let outcomes = client.propose(vec![Operation::TakeLease { lease: Lease::Repair, session }]).await?;
-            // Whoever was faster is in the rows at the next look.
+            // If another daemon won the race, the next check finds it in the rows.
             let taken = matches!(outcomes.first(), Some(Outcome::Done));
             Ok(if taken { Leadership::Leading } else { Leadership::Unknown })
         }
@@ -71,12 +71,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_leads_as_long_as_its_session() {
+    fn lease_is_valid_only_while_its_session_exists() {
         let (mut rows, session) = (MapRows::default(), SessionId(7));
         assert_eq!(leader(&rows).unwrap(), None);
         let lease = LeaseRow { holder: session, since: LogIndex(3) };
         rows.apply([(LeaseRow::key(&Lease::Repair), Some(lease.encode()))]);
-        assert_eq!(leader(&rows).unwrap(), None, "a lease without a session leads nobody");
+        assert_eq!(leader(&rows).unwrap(), None, "a lease without a session has no holder");
         let row = SessionRow {
             kind: SessionKind::Repair,
             node: NodeId(4),

@@ -1,38 +1,26 @@
-//! The daemon that keeps what was promised: it looks for what is lost, plans, checks and executes.
+//! The repair daemon: detects lost redundancy, restores it, and runs the cluster's other background data maintenance.
 //!
 //! ```text
-//! standings of nodes ─> supervise ─> drives lost and back, by the log
+//! node liveness ─> supervise ─> drives declared lost or active, through the log
 //!
-//! census (stripes merged with what the drives hold) ─┐
-//! faults (what readers had to decode around)  ───────┼─> plan -> check -> execute -> meter
-//! rows   (garbage that is due, manifests to retire) ─┘
+//! scan   (stripes compared with the drives' contents) ─┐
+//! faults (chunks that readers could not read)  ────────┼─> plan -> check -> execute -> status
+//! rows   (garbage that is due, manifests to retire) ───┘
 //! ```
 //!
-//! - [`census`]: one pass over all stripes beside what each drive says it holds; finds what is missing and what is orphaned
-//! - [`quarantine`]: unreferenced chunks that a rollback of the metadata may have orphaned, which only an operator gives up
-//! - [`plan`]: what is to be done, as data; a plan runs twice without harm
-//! - [`supervise`]: which drives are declared lost because their nodes are dead, and which come back
-//! - [`pace`]: how fast data may be moved, by what an operator wishes and by how long clients wait
-//! - [`memory`]: how many stripes are worked on at once
-//! - [`lease`]: which daemon acts for all
-//! - [`reshape`]: which stripes are to have the geometry that fits the drives, and when; [`sightings`]: for how long these have been
-//!   as they are, should a calendar have been wrong
-//! - [`compact`]: which stripes are worth writing anew although they are sound: mostly dead, or many and small
-//! - [`recode`]: a bucket that has another profile now is written anew
-//! - `lifecycle`: what goes by itself, by the rules of its bucket
-//! - [`execute`]: one file for each way to act: move a position, re-encode stripes, pack what stands in the metadata,
-//!   collect garbage, abandon and retire manifests, condemn an orphan
-//! - [`faults`]: what readers reported, bounded; [`damage`]: which of it is damage, known until it is rebuilt; [`reporting`]: found out and
-//!   told on every node
-//! - [`meter`]: how safe the data is at the moment, and how that is known; [`jobs`]: what is left to do, and how fast it goes
-//! - [`drain`]: what it means to take drives out of use, judged before anybody asks for it; [`rebalance`]: where the ring would
-//!   have data; [`room`]: what may be filled
-//! - [`exposure`]: which objects are less safe than promised
-//! - [`daemon`]: the loop around it, on every node; whoever holds the lease acts, and all others wait for it to end
-//! - [`config`]: every time and bound; [`moments`]: where a test may have a process end
+//! - [`daemon`]: the main loop. It runs on every node, but only the holder of the [`lease`] acts
+//! - [`supervise`]: declares the drives of dead nodes lost, and reactivates those that return
+//! - [`scan`]: finds missing, corrupt and orphaned chunks
+//! - [`plan`]: describes work as data and validates it; decides on geometries, drains and rebalancing
+//! - [`execute`]: rebuilds and moves chunks, re-encodes, packs and compacts stripes
+//! - [`gc`]: garbage collection of chunks, manifests and upload parts
+//! - `lifecycle`: applies the lifecycle rules of buckets
+//! - [`throttle`]: limits on data rate, memory and disk space
+//! - [`status`]: redundancy, degraded objects and job progress
+//! - [`config`]: intervals, timeouts and limits
 //!
-//! Nothing here decides that a drive is lost: it is proposed, and the log says so. And nothing here is trusted to be alone:
-//! every change is a compare-and-set that the state machine judges, so two daemons could only waste each other's work.
+//! The daemon only proposes changes, including that a drive is lost; the log decides. Every change is a compare-and-set
+//! that the state machine validates, so two active daemons could at worst duplicate work.
 
 pub mod census;
 pub mod compact;

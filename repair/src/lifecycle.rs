@@ -1,13 +1,13 @@
-//! What goes by itself: the lifecycle rules of buckets, carried out.
+//! Applies the lifecycle rules of buckets.
 //!
 //! ```text
-//! each day, and when rules have changed:
-//! versions and uploads of a bucket, in pages -> what is due by the sure time -> DeleteObject, AbortUpload
+//! daily, and when the rules change:
+//! page through a bucket's versions and uploads -> expired by the quorum-confirmed time -> DeleteObject, AbortUpload
 //! ```
 //!
-//! What is due is decided by rows that are a moment old, so each deletion names what it means: a version, or what the newest one
-//! must be. Whatever somebody has changed meanwhile is refused, and so is what a lock keeps. A daemon that ends in the midst of
-//! it leaves nothing to be remembered: the next one walks again.
+//! Expiry is decided on slightly stale rows, so each deletion names an exact version or has conditions on the current
+//! one. It is rejected if the object has changed in the meantime or is locked. No progress is persisted: the next
+//! leader walks the bucket again.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -31,25 +31,25 @@ use tokio_util::sync::CancellationToken;
 use crate::error::RepairError;
 use crate::lease;
 
-/// How many entries are looked at at a time, and go at once: other requests wait while one entry of the log is applied.
+/// Number of entries examined, and deleted, at a time. Other requests wait while a log entry is applied.
 const PAGE: usize = 250;
 
-/// How many times as long as a page took it rests behind it: readers and writers come first.
+/// The pause after a page, as a multiple of its duration, to give clients priority.
 const REST_FACTOR: u32 = 1;
 
-/// The task.
+/// The lifecycle task.
 #[derive(Debug)]
 pub(crate) struct Lifecycles {
     pub(crate) client: Client,
     pub(crate) clock: Arc<dyn Clock>,
-    /// How long the days of rules are.
+    /// The length of a day in the rules.
     pub(crate) day: Day,
-    /// How long between two looks whether there is something to do.
+    /// Interval between checks for work.
     pub(crate) interval: Duration,
     pub(crate) stop: CancellationToken,
 }
 
-/// What a bucket was last walked through for.
+/// The day and rules for which a bucket was last processed.
 #[derive(Debug, PartialEq, Eq)]
 struct Walked {
     day: u64,
@@ -57,12 +57,12 @@ struct Walked {
 }
 
 impl Lifecycles {
-    /// Looks now and then, until told to stop.
+    /// Runs until the daemon stops.
     pub(crate) async fn run(self) {
         let mut walked = BTreeMap::new();
         while self.rest(self.interval).await {
             if let Err(error) = self.pass(&mut walked).await {
-                tracing::warn!(error = &error as &dyn std::error::Error, "what is due to go stays for the moment");
+                tracing::warn!(error = &error as &dyn std::error::Error, "cannot apply lifecycle rules; retrying");
             }
         }
     }
@@ -77,7 +77,7 @@ impl Lifecycles {
 
     async fn pass(&self, walked: &mut BTreeMap<BucketId, Walked>) -> Result<(), RepairError> {
         if !lease::holds(&self.client)? {
-            // Whoever leads next begins anew.
+            // Start from scratch if this daemon becomes the leader again.
             walked.clear();
             return Ok(());
         }
@@ -97,7 +97,7 @@ impl Lifecycles {
         Ok(())
     }
 
-    /// One walk over a bucket; whether it came to its end.
+    /// Processes one bucket. Returns whether it reached the end.
     async fn bucket(&self, bucket: BucketId, due: Due<'_>) -> Result<bool, RepairError> {
         let (mut walk, mut gone) = (Walk::new(bucket), 0);
         while !walk.ended {
@@ -114,13 +114,13 @@ impl Lifecycles {
             }
         }
         if gone > 0 {
-            tracing::info!(%bucket, gone, "went by the bucket's lifecycle");
+            tracing::info!(%bucket, gone, "applied lifecycle rules");
         }
         Ok(true)
     }
 }
 
-/// The rules of all buckets that have some.
+/// The lifecycle rules of every bucket that has any.
 fn configured(rows: &impl RowSource) -> Result<BTreeMap<BucketId, Vec<LifecycleRule>>, RowError> {
     let mut found = BTreeMap::new();
     BucketConfigRow::scan(rows, &[Table::BucketConfig as u8], |(bucket, _), row| {
@@ -132,7 +132,7 @@ fn configured(rows: &impl RowSource) -> Result<BTreeMap<BucketId, Vec<LifecycleR
     Ok(found)
 }
 
-/// By what it is decided what goes.
+/// The inputs that determine what has expired.
 #[derive(Debug, Clone, Copy)]
 struct Due<'r> {
     rules: &'r [LifecycleRule],
@@ -141,7 +141,7 @@ struct Due<'r> {
 }
 
 impl Due<'_> {
-    /// What the keys of everything that can be due begin with.
+    /// The longest prefix common to all enabled rules.
     fn prefix(&self) -> &str {
         let mut prefixes = self.rules.iter().filter(|rule| rule.enabled).map(|rule| rule.filter.prefix());
         let first = prefixes.next().unwrap_or_default();
@@ -153,16 +153,16 @@ impl Due<'_> {
     }
 }
 
-/// The version that was looked at last: the age of the next one of its key is counted from when it came.
+/// The previous version visited. The next version of the same key became noncurrent when this one was created.
 #[derive(Debug, Clone)]
 struct Before {
     key: ObjectKey,
     modified: WallTime,
-    /// How many older versions of the key were seen.
+    /// Number of noncurrent versions of the key visited so far.
     older: u32,
 }
 
-/// Where a walk over a bucket stands: first all versions, then all uploads.
+/// A cursor over a bucket: first all versions, then all uploads.
 #[derive(Debug)]
 struct Walk {
     bucket: BucketId,
@@ -178,7 +178,7 @@ impl Walk {
         Self { bucket, versions: None, before: None, uploads: None, versions_ended: false, ended: false }
     }
 
-    /// What is due of the next page.
+    /// Returns the operations for the expired entries of the next page.
     fn page(&mut self, rows: &impl RowSource, due: Due<'_>) -> Result<Vec<Operation>, RowError> {
         let Some(bucket) = BucketRow::get(rows, &self.bucket)?.filter(|_| due.rules.iter().any(|rule| rule.enabled))
         else {
@@ -223,7 +223,7 @@ impl Walk {
         Ok(operations)
     }
 
-    /// How the newest version of a key is to be deleted, if it is due.
+    /// If the current version of a key has expired, returns how to delete it.
     fn newest(
         &self,
         rows: &impl RowSource,
@@ -240,7 +240,7 @@ impl Walk {
         Ok(match row.object() {
             None => is_alone(rows, self.bucket, key, row.version)?.then_some(exactly),
             Some(_) if versioning == Versioning::Off => Some(exactly),
-            // Where versions are kept it stays as an older one behind a marker, if it is still the newest.
+            // In a versioned bucket this adds a delete marker, provided that the version is still current.
             Some((attributes, _)) => {
                 let conditions = Conditions {
                     if_match: Some(EtagCondition::OneOf(vec![attributes.etag])),
@@ -254,7 +254,7 @@ impl Walk {
     }
 
     fn older(&self, due: Due<'_>, key: &ObjectKey, row: &ObjectRow) -> bool {
-        // The walk has seen the version that took its place, unless that went meanwhile: then the next walk judges.
+        // The successor was just visited, unless it has been deleted since. In that case the next walk decides.
         let Some(before) = self.before.as_ref().filter(|before| before.key == *key) else { return false };
         let goes = older_goes(due.rules, due.day, key.as_str(), seen(row, before.modified), before.older);
         goes.is_some_and(|time| time <= due.now)
@@ -282,7 +282,7 @@ fn seen(row: &ObjectRow, since: WallTime) -> Seen<'_> {
     Seen { object: row.object().map(|(attributes, _)| Looks::from(attributes)), since }
 }
 
-/// Whether a key has no other version than this, its newest.
+/// Whether the current `version` is the key's only version.
 fn is_alone(rows: &impl RowSource, bucket: BucketId, key: &ObjectKey, version: VersionId) -> Result<bool, RowError> {
     let start_after = Some(VersionStart::Version { key: key.as_str().to_owned(), version });
     let request = VersionRequest { bucket, prefix: key.as_str(), delimiter: None, start_after, limit: 1 };
@@ -297,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_keys_that_a_rule_can_mean_are_looked_at() {
+    fn walk_is_limited_to_common_rule_prefix() {
         let rule = |enabled, prefix: Option<&str>| LifecycleRule {
             id: String::new(),
             enabled,

@@ -1,4 +1,4 @@
-//! How safe the data is, and how that is known.
+//! The status that the repair daemon publishes: data redundancy and repair progress.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -13,58 +13,56 @@ use crate::jobs::Jobs;
 use crate::lease::Leadership;
 use crate::quarantine::Quarantine;
 
-/// What the last finished pass found.
+/// The findings of the last completed scan.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Redundancy {
-    /// The index at which the pass read the rows; none before the first one has finished.
+    /// The log index of the scan's view. `None` until the first scan has finished.
     pub as_of_index: Option<LogIndex>,
     /// When it finished.
     pub as_of: Option<WallTime>,
-    /// Stripes in all.
+    /// Total number of stripes.
     pub stripes: u64,
-    /// Stripes by how many further losses they survive.
+    /// Stripes by the number of further losses that they tolerate.
     pub stripes_by_margin: BTreeMap<u8, u64>,
-    /// How many nodes may be lost, whichever they are, before a stripe cannot be read; none where there is no stripe.
+    /// Number of node failures that every stripe tolerates. `None` if there are no stripes.
     pub survives_nodes: Option<u8>,
-    /// The same in zones; none where there is only one.
+    /// Number of zone failures that every stripe tolerates. `None` if there is only one zone.
     pub survives_zones: Option<u8>,
-    /// Stripes that survive fewer losses than their geometry promises.
+    /// Stripes with less redundancy than their geometry provides.
     pub stripes_exposed: u64,
-    /// Since when the first of them does; none while none does. Of what the log does not date, since this daemon knows.
+    /// When the first of them became degraded. If the log has no timestamp, when this daemon first noticed.
     pub exposed_since: Option<WallTime>,
     /// Stripes with fewer than k chunks left.
     pub stripes_lost: u64,
-    /// Stripes that cannot be read at the moment, because drives do not answer; they are not lost.
+    /// Stripes that are unreadable because drives do not respond, but are not lost.
     pub stripes_unreachable: u64,
-    /// Stripes of another geometry than the profile's that are as safe as it promises: re-encoded, or written, to what
-    /// fitted the drives.
+    /// Stripes with full redundancy in a geometry other than their profile's, chosen to fit the available drives.
     pub stripes_reshaped: u64,
-    /// Stripes that are to be re-encoded to what fits the drives, now or when these have stood for long enough.
+    /// Stripes to be re-encoded to fit the drives, now or after the stabilization delay.
     pub stripes_to_reshape: u64,
-    /// Stripes that can neither be rebuilt nor re-encoded before a drive comes, or space.
+    /// Stripes that cannot be rebuilt or re-encoded without another drive or more space.
     pub stripes_needing_a_drive: u64,
-    /// Positions that are missing, damaged or on drives that the log calls lost.
+    /// Positions that are missing, corrupt or on lost drives.
     pub positions_missing: u64,
-    /// Positions on drives that do not answer. They are at risk, so no margin counts them; they are not rebuilt before the
-    /// log calls the drive lost.
+    /// Positions on unresponsive drives. They do not count toward redundancy, but are not rebuilt until the drive is
+    /// declared lost.
     pub positions_unreachable: u64,
-    /// Drives that should answer and could not be listed.
+    /// Drives in use that could not be listed.
     pub drives_unlisted: u64,
-    /// Chunks that no stripe named when the rows were read: orphans, or writes under way. Where very much waits to be deleted, only those
-    /// of a part of all chunks.
+    /// Unreferenced chunks: orphans or writes in flight. If there is a very large garbage backlog, only a partition of
+    /// the chunks is counted.
     pub orphans_suspected: u64,
     /// Unreferenced chunks that are kept until an operator purges them. They are not counted as suspected orphans.
     #[serde(skip)]
     pub quarantine: Quarantine,
-    /// Ranges of names on a drive that were compared by their hash.
+    /// Ranges of chunk names that were compared by hash.
     pub ranges_compared: u64,
-    /// Those of them that did not agree, so that the names themselves were read.
+    /// Ranges whose hash differed and that had to be listed.
     pub ranges_listed: u64,
 }
 
 impl Redundancy {
-    /// Counts one stripe of a geometry with `m` parity chunks, so many positions missing, and so many on drives that do
-    /// not answer.
+    /// Counts a stripe with `m` parity chunks and the given numbers of missing and unreachable positions.
     pub fn count(&mut self, m: usize, missing: usize, unreachable: usize) {
         self.stripes += 1;
         self.positions_missing += missing as u64;
@@ -80,50 +78,50 @@ impl Redundancy {
     }
 }
 
-/// What the daemon has done and is doing, for whoever asks.
+/// Counters of the daemon's work. Totals are since the daemon started.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Progress {
-    /// Positions moved since the start.
+    /// Positions rebuilt.
     pub positions_moved: u64,
-    /// Their bytes.
+    /// Their total size.
     pub bytes_moved: u64,
-    /// Steps that failed since the start; each was planned again.
+    /// Failed steps, each of which was planned again.
     pub failures: u64,
-    /// What stopped the last failed step.
+    /// The error of the last failed step.
     pub last_failure: Option<String>,
-    /// Chunks deleted since the start.
+    /// Garbage chunks deleted.
     pub chunks_collected: u64,
-    /// Extents moved from the metadata into stripes since the start.
+    /// Inline extents packed into stripes.
     pub extents_packed: u64,
-    /// Orphans condemned since the start.
+    /// Orphans condemned.
     pub orphans_condemned: u64,
-    /// Passes finished since the start.
+    /// Passes completed.
     pub passes: u64,
     /// Positions of the current plan that are still to be moved.
     pub planned: u64,
-    /// Positions for which there is no drive at the moment.
+    /// Positions that currently have no eligible target drive.
     pub waiting_for_a_drive: u64,
     /// Stripes of the current plan that are still to be re-encoded.
     pub reshapes_planned: u64,
-    /// Stripes re-encoded since the start.
+    /// Stripes re-encoded.
     pub stripes_reshaped: u64,
-    /// Extents that moved with them.
+    /// Extents moved by re-encoding.
     pub extents_reshaped: u64,
-    /// Their bytes.
+    /// Their total size.
     pub bytes_reshaped: u64,
-    /// Stripes that were mostly dead, or small, and whose living extents were written into full ones since the start.
+    /// Stripes compacted.
     pub stripes_compacted: u64,
-    /// How many bytes fewer these are.
+    /// Bytes reclaimed by compaction.
     pub bytes_compacted: u64,
-    /// Extents that were written anew since the start because their bucket has another profile now.
+    /// Extents rewritten because their bucket's profile changed.
     pub extents_recoded: u64,
-    /// Their bytes.
+    /// Their total size.
     pub bytes_recoded: u64,
-    /// Why nothing is declared lost although nodes are dead; none where that is not so.
+    /// Why the drives of dead nodes are not being declared lost, if that is the case.
     pub held: Option<String>,
 }
 
-/// All of it, shared between the daemon and whoever asks.
+/// The daemon's published status. Clones share state.
 #[derive(Debug, Clone, Default)]
 pub struct Meter {
     inner: Arc<RwLock<State>>,
@@ -140,44 +138,44 @@ struct State {
 }
 
 impl Meter {
-    /// Whether this process's daemon is the one that counts and acts. Where it is not, [`Self::redundancy`] knows nothing,
-    /// and the leader's node is to be asked.
+    /// Whether this daemon is the repair leader. If not, [`Self::redundancy`] is empty and the leader's node must be
+    /// queried.
     pub fn leadership(&self) -> Leadership {
         self.read().leadership
     }
 
-    /// What the last finished pass found. Knows nothing where another daemon leads.
+    /// The findings of the last scan. Empty unless this daemon is the leader.
     pub fn redundancy(&self) -> Redundancy {
         self.read().redundancy.clone()
     }
 
-    /// What the last finished pass found away. Nothing where another daemon leads.
+    /// What the last scan found unavailable. Empty unless this daemon is the leader.
     pub fn away(&self) -> Arc<Away> {
         self.away.borrow().clone()
     }
 
-    /// The same, and what each later pass finds.
+    /// Subscribes to what each scan finds unavailable.
     pub(crate) fn follow_away(&self) -> follow::Receiver<Arc<Away>> {
         self.away.subscribe()
     }
 
-    /// Which objects are less safe than promised, by the last count. None while nothing is away, before the first count, and
-    /// where another daemon leads.
+    /// The last count of degraded objects. `None` if nothing is unavailable, no count has finished, or this daemon is
+    /// not the leader.
     pub fn exposure(&self) -> Option<Arc<Exposure>> {
         self.read().exposure.clone()
     }
 
-    /// What was done since the start.
+    /// The counters since startup.
     pub fn progress(&self) -> Progress {
         self.read().progress.clone()
     }
 
-    /// What is to be done, and how fast it goes.
+    /// The progress of each job.
     pub fn jobs(&self) -> &Jobs {
         &self.jobs
     }
 
-    /// Whoever stops leading forgets what it counted: it grows old without anybody's noticing.
+    /// Sets the role. A daemon that is not the leader clears its findings, which would silently become stale.
     pub(crate) fn lead(&self, leadership: Leadership) {
         let mut state = self.write();
         if leadership != Leadership::Leading {
@@ -203,7 +201,7 @@ impl Meter {
         self.away.replace(Arc::new(away));
     }
 
-    /// Objects were counted. A count that ends behind a census that found everything there again is of yesterday.
+    /// Publishes a count, unless a newer scan has found everything available again.
     pub(crate) fn exposed(&self, exposure: Exposure) {
         let mut state = self.write();
         if !self.away.borrow().is_nothing() {
@@ -215,7 +213,7 @@ impl Meter {
         change(&mut self.write().progress);
     }
 
-    /// A step failed, and will be planned again.
+    /// Records a failed step.
     pub(crate) fn failed(&self, error: &RepairError) {
         self.update(|progress| {
             progress.failures += 1;
@@ -237,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stripes_are_counted_by_what_they_still_survive() {
+    fn stripes_are_counted_by_remaining_redundancy() {
         let mut found = Redundancy::default();
         for missing in [0, 0, 1, 2, 3] {
             found.count(2, missing, 0);
@@ -248,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_answer_is_at_risk_and_not_lost() {
+    fn unreachable_positions_are_at_risk_but_not_lost() {
         let mut found = Redundancy::default();
         for (missing, unreachable) in [(0, 1), (1, 1), (1, 2), (0, 6), (3, 1)] {
             found.count(2, missing, unreachable);
@@ -259,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_meter_that_follows_knows_nothing_of_the_data() {
+    fn findings_are_cleared_when_leadership_is_lost() {
         let meter = Meter::default();
         meter.lead(Leadership::Leading);
         let mut away = Away::default();
@@ -271,13 +269,13 @@ mod tests {
         assert!(meter.exposure().is_some());
         meter.publish(found, Away::default());
         meter.exposed(Exposure::default());
-        assert!(meter.exposure().is_none(), "a count that comes too late says nothing");
+        assert!(meter.exposure().is_none(), "a stale count is discarded");
         meter.update(|progress| progress.passes += 1);
         meter.lead(Leadership::Leading);
         assert_eq!(meter.redundancy().stripes, 3);
         meter.lead(Leadership::Unknown);
         assert_eq!(meter.redundancy(), Redundancy::default());
         assert!(meter.away().is_nothing());
-        assert_eq!(meter.progress().passes, 1, "what was done was done");
+        assert_eq!(meter.progress().passes, 1, "counters are kept");
     }
 }

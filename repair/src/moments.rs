@@ -1,44 +1,44 @@
-//! The moments of a move and of a rewrite at which an end leaves something else behind, and a way to have the end there.
+//! Failpoints between the steps of a chunk move and an extent rewrite, for crash testing.
 //!
 //! ```text
-//! move      a chunk is made -> written -> read back -> committed
-//! rewrite   extents are read -> written as a stripe -> read back -> committed
+//! move      chunk built -> written -> read back -> committed
+//! rewrite   extents read -> written as a stripe -> read back -> committed
 //! ```
 //!
-//! A process may die anywhere, so one that is told where takes nothing from anybody. Tests tell it to the program that people run
-//! (`cairn dev --dies-at`), which no other build would be.
+//! They are compiled into every build, so that tests exercise the production binary (`cairn dev --crash-at`). This adds
+//! no risk, since a process must tolerate a crash at any point.
 
 use std::str::FromStr;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-/// A moment behind which the next end would leave something else.
+/// A point at which a crash leaves a distinct state behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moment {
-    /// A chunk that moves was read or decoded, and is in memory alone.
+    /// A chunk to be moved was read or decoded, and exists only in memory.
     ChunkMade,
-    /// It is on its new drive, and nobody knows.
+    /// It is on its new drive but not referenced.
     ChunkWritten,
-    /// The drive has read it back.
+    /// It has been verified by reading it back.
     ChunkReadBack,
-    /// The log says where it is now.
+    /// Its new location is committed.
     ChunkMoved,
-    /// Extents that are written anew were read, and are in memory alone.
+    /// Extents to be rewritten were read into memory.
     ExtentsRead,
-    /// They are on the drives as a new stripe, and nobody knows.
+    /// They are on the drives as a new stripe that is not referenced.
     StripeWritten,
-    /// The drives have read it back.
+    /// The stripe has been verified by reading it back.
     StripeReadBack,
-    /// The log says that they live there now.
+    /// Their new locations are committed.
     ExtentsMoved,
 }
 
-/// Where this process is to end; none for nowhere. There is one process, so there is one of these.
+/// The failpoint that is armed in this process, if any.
 static END: AtomicU8 = AtomicU8::new(NOWHERE);
 
 const NOWHERE: u8 = u8::MAX;
 
 impl Moment {
-    /// All of them, in order.
+    /// All failpoints, in order.
     pub const ALL: [Self; 8] = [
         Self::ChunkMade,
         Self::ChunkWritten,
@@ -50,7 +50,7 @@ impl Moment {
         Self::ExtentsMoved,
     ];
 
-    /// As it is typed.
+    /// The name used on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Self::ChunkMade => "chunk-made",
@@ -64,12 +64,12 @@ impl Moment {
         }
     }
 
-    /// This process ends when it comes to this moment, as by a kill: nothing is finished, nobody is told.
+    /// Makes the process abort, without any cleanup, when it reaches this failpoint.
     pub fn is_the_end(self) {
         END.store(self as u8, Ordering::Relaxed);
     }
 
-    /// The moment has come.
+    /// Aborts the process if this failpoint is armed.
     pub(crate) fn comes(self) {
         if END.load(Ordering::Relaxed) == self as u8 {
             std::process::abort();
@@ -82,7 +82,7 @@ impl FromStr for Moment {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let found = Self::ALL.into_iter().find(|moment| moment.name() == text);
-        found.ok_or_else(|| format!("{text:?} is none of {}", Self::ALL.map(Self::name).join(", ")))
+        found.ok_or_else(|| format!("unknown failpoint {text:?}; expected one of {}", Self::ALL.map(Self::name).join(", ")))
     }
 }
 
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moment_is_known_by_its_name() {
+    fn failpoint_names_round_trip() {
         for moment in Moment::ALL {
             assert_eq!(moment.name().parse(), Ok(moment));
             moment.comes();

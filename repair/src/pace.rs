@@ -1,12 +1,10 @@
-//! How fast repair may move data. Whoever moves asks before it reads, with the bytes that it will write.
+//! Limits the rate at which repair moves data. A job requests the bytes that it will write before it starts reading.
 //!
-//! A bucket of bytes fills at the lesser of two rates: what an operator allows, and what clients allow by how long they wait
-//! ([`governor`]). Whoever finds it not empty goes on and may overdraw it, so that a chunk need not fit; the next one
-//! waits until that is paid back.
+//! A token bucket refills at the lower of two rates: the operator's limit, and an adaptive limit based on client
+//! latency on all nodes ([`adaptive`], [`peers`]). A request is admitted whenever the bucket is not empty and may
+//! overdraw it, so that a chunk need not fit; the next request waits until the debt is repaid.
 //!
-//! Where there are other nodes, their clients count like this one's ([`elsewhere`]).
-//!
-//! What survives no further loss has a floor below which clients are not given way to. An operator's bound holds for it too.
+//! For stripes with no redundancy left, the adaptive limit has a higher floor. The operator's limit still applies.
 
 pub mod elsewhere;
 pub mod governor;
@@ -21,38 +19,38 @@ use serde::{Deserialize, Serialize};
 
 use self::governor::{ANSWERS_MIN, FLOOR_WITHOUT_MARGIN, Governor, Second};
 
-/// So much of a second's bytes may be saved up.
+/// The bucket's capacity, as time at the current rate.
 const SAVED: Duration = Duration::from_millis(250);
 
-/// The longest that somebody sleeps before the rates are looked at again.
+/// How long a waiter sleeps before it checks the bucket again.
 const NAP: Duration = Duration::from_millis(100);
 
-/// How often clients' waits are looked at.
+/// Interval between samples of client latency.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// How urgent it is.
+/// The priority of a data movement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Urgency {
-    /// The next loss costs data.
+    /// One more failure would lose data.
     WithoutMargin,
     /// Everything else.
     Usual,
 }
 
-/// How fast it goes at the moment, and why.
+/// The current limits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Throttle {
-    /// What an operator allows in a second; none for no bound.
+    /// The operator's limit, if any.
     pub bytes_per_second_max: Option<u64>,
-    /// Whether clients are given way to.
+    /// Whether the adaptive limit is enabled.
     pub automatic: bool,
-    /// What clients allow in a second; none for no bound.
+    /// The adaptive limit, if any.
     pub bytes_per_second_now: Option<u64>,
-    /// How much longer than usual clients waited lately while data moved, in hundredths; none where that is not known.
+    /// Recent client latency during repair, as a percentage of the baseline, if known.
     pub clients_wait_percent: Option<u64>,
 }
 
-/// Shared by everyone who moves data in this process.
+/// The rate limiter shared by all jobs in this process.
 #[derive(Debug)]
 pub struct Pace {
     clock: Arc<dyn Clock>,
@@ -64,26 +62,26 @@ pub struct Pace {
 struct State {
     wishes: RepairWishesRow,
     governor: Governor,
-    /// What may be written now; less than nothing when that was overdrawn.
+    /// The bytes available now. Negative when overdrawn.
     saved: i64,
     filled: Elapsed,
     looked: Elapsed,
-    /// How many reads and writes clients of this node had had answered by then.
+    /// The local clients' read and write counts after the last sample.
     answered: [u64; 2],
     moved: u64,
-    /// What clients of this node waited in the last second that was looked at, for nodes that ask.
+    /// The local clients' latencies in the last sample, for the repair leader to fetch.
     own: Waits,
-    /// What clients of others have waited since then, as far as was heard.
+    /// The latencies reported by other nodes since the last sample.
     others: Waits,
     ended: bool,
 }
 
-/// Nothing is moved: an operator has paused repair, or the daemon ends.
+/// Repair is paused or the daemon is stopping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Halted;
 
 impl Pace {
-    /// As fast as it goes, until somebody says otherwise.
+    /// Creates a limiter with no limit.
     pub fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
         let now = clock.elapsed();
         let (wishes, governor) = (RepairWishesRow::default(), Governor::default());
@@ -103,18 +101,17 @@ impl Pace {
         Arc::new(Self { clock, foreground: OnceLock::new(), state: Mutex::new(state) })
     }
 
-    /// From now on these clients are given way to. To be said once.
+    /// Sets the source of client latencies. Must be called at most once.
     pub fn give_way_to(&self, foreground: Arc<Foreground>) {
-        assert!(self.foreground.set(foreground).is_ok(), "one process has one gateway");
+        assert!(self.foreground.set(foreground).is_ok(), "the latency source can be set only once");
     }
 
-    /// What an operator wishes.
+    /// Applies the operator's settings.
     pub(crate) fn obey(&self, wishes: RepairWishesRow) {
         self.state().wishes = wishes;
     }
 
-    /// Waits until so many bytes may be written. Not while nothing is to move, and not behind the end: then what was planned is
-    /// left, and planned again.
+    /// Waits until `bytes` may be written. Fails if repair is paused or stopping; the work is then planned again.
     pub async fn admit(&self, bytes: u64, urgency: Urgency) -> Result<(), Halted> {
         loop {
             match self.try_admit(bytes, urgency)? {
@@ -124,12 +121,12 @@ impl Pace {
         }
     }
 
-    /// Nobody waits any more: the daemon ends.
+    /// Fails all current and future waiters, because the daemon is stopping.
     pub(crate) fn end(&self) {
         self.state().ended = true;
     }
 
-    /// Takes the bytes, or says when to ask again.
+    /// Takes the bytes, or returns how long to wait before trying again.
     fn try_admit(&self, bytes: u64, urgency: Urgency) -> Result<Option<Duration>, Halted> {
         let now = self.clock.elapsed();
         let mut state = self.state();
@@ -156,7 +153,7 @@ impl Pace {
         Ok(None)
     }
 
-    /// Looks at how long clients wait, when it is time. To be called now and then, also while nothing moves.
+    /// Samples client latency if a sample is due. Call this periodically, even when no data is moving.
     pub(crate) fn watch(&self) {
         let now = self.clock.elapsed();
         self.look(&mut self.state(), now);
@@ -165,7 +162,7 @@ impl Pace {
     fn look(&self, state: &mut State, now: Elapsed) {
         let Some(foreground) = self.foreground.get() else { return };
         let answered = || [&foreground.reads, &foreground.writes].map(|answers| answers.quantiles().count);
-        // As many of one kind as the governor wants to see: a look at fewer would forget them.
+        // Sample early only once there are enough requests of one kind. The controller would discard a smaller sample.
         let enough = || answered().iter().zip(state.answered).any(|(&now, then)| now >= then + ANSWERS_MIN);
         let have_come = || state.governor.nobody() && enough();
         if now.since(state.looked) < LOOK_EVERY && !have_come() {
@@ -180,7 +177,7 @@ impl Pace {
         state.governor.look(Second { reads, writes, moved, late });
     }
 
-    /// What clients of this node have waited lately: a second, or since somebody asked last.
+    /// The local clients' latencies in the latest sample.
     pub fn waits(&self) -> Waits {
         let now = self.clock.elapsed();
         let mut state = self.state();
@@ -188,12 +185,12 @@ impl Pace {
         state.own.clone()
     }
 
-    /// Clients of another node have waited so long.
+    /// Adds latencies reported by other nodes.
     fn hear(&self, others: &Waits) {
         self.state().others.add(others);
     }
 
-    /// For people.
+    /// The current limits, for status output.
     pub fn throttle(&self) -> Throttle {
         let state = self.state();
         let automatic = !state.wishes.regardless;
@@ -211,7 +208,7 @@ impl Pace {
 }
 
 impl State {
-    /// Bytes in a second; none for no bound.
+    /// The effective limit in bytes per second, if any.
     fn rate(&self, urgency: Urgency) -> Option<u64> {
         let clients = self.governor.bytes_per_second().filter(|_| !self.wishes.regardless);
         let clients = match urgency {
@@ -245,7 +242,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[tokio::test(start_paused = true)]
-    async fn clients_of_other_nodes_are_given_way_to_as_well() {
+    async fn remote_client_latency_slows_repair() {
         let pace = Pace::new(Arc::new(Paused(Instant::now())));
         pace.give_way_to(Arc::default());
         let clients = Foreground::default();
@@ -261,11 +258,11 @@ mod tests {
         let throttle = pace.throttle();
         assert!(throttle.clients_wait_percent > Some(1000), "{throttle:?}");
         assert!(throttle.bytes_per_second_now.is_some_and(|now| now < 5 * MIB), "{throttle:?}");
-        assert_eq!(pace.waits(), Waits::default(), "these are others, and nobody is told of them twice");
+        assert_eq!(pace.waits(), Waits::default(), "remote latencies are not reported as local");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_few_clients_who_read_and_write_are_seen() {
+    async fn few_clients_with_mixed_requests_are_detected() {
         let pace = Pace::new(Arc::new(Paused(Instant::now())));
         let clients = Arc::new(Foreground::default());
         pace.give_way_to(clients.clone());
@@ -288,9 +285,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_an_operator_allows_is_not_passed() {
+    async fn operator_limit_is_enforced() {
         let pace = Pace::new(Arc::new(Paused(Instant::now())));
-        assert_eq!(takes(&pace, 1000, Urgency::Usual).await, Duration::ZERO, "nobody has said anything");
+        assert_eq!(takes(&pace, 1000, Urgency::Usual).await, Duration::ZERO, "no limit is set");
         pace.obey(RepairWishesRow { bytes_per_second: Some(40 * MIB), ..RepairWishesRow::default() });
         for urgency in [Urgency::Usual, Urgency::WithoutMargin] {
             let took = takes(&pace, 100, urgency).await.as_secs_f64();
@@ -299,7 +296,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn clients_are_given_way_to_and_the_last_copy_is_not_kept_waiting() {
+    async fn slow_clients_throttle_all_but_critical_repair() {
         let pace = Pace::new(Arc::new(Paused(Instant::now())));
         let clients = Arc::new(Foreground::default());
         pace.give_way_to(clients.clone());
@@ -318,7 +315,7 @@ mod tests {
         assert!(throttle.bytes_per_second_now.is_some_and(|now| now < 5 * MIB), "{throttle:?}");
         assert!(takes(&pace, 16, Urgency::WithoutMargin).await < Duration::from_secs(3));
         pace.obey(RepairWishesRow { regardless: true, ..RepairWishesRow::default() });
-        assert_eq!(takes(&pace, 100, Urgency::Usual).await, Duration::ZERO, "an operator said so");
+        assert_eq!(takes(&pace, 100, Urgency::Usual).await, Duration::ZERO, "the adaptive limit is disabled");
         pace.obey(RepairWishesRow { paused: true, ..RepairWishesRow::default() });
         assert_eq!(pace.admit(1, Urgency::WithoutMargin).await, Err(Halted));
     }

@@ -1,4 +1,4 @@
-//! What is to be done, as data. A plan is made from one view of the rows, judged before it runs, and may run twice.
+//! Repair work described as data. A plan is built from one view, validated before it runs, and safe to run twice.
 
 pub mod relocation;
 
@@ -12,122 +12,122 @@ use cairn_state_machine::rows::stripe::StripeRow;
 
 pub use relocation::Relocation;
 
-/// A stripe whose missing positions are to be rebuilt on other drives, one after the other: each choice of a drive must
-/// see the one before it, or two positions would land on one drive.
+/// A stripe whose missing positions are to be rebuilt. They are rebuilt sequentially, or two could be placed on one
+/// drive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rebuild {
-    /// Which stripe.
+    /// The stripe.
     pub stripe: StripeId,
-    /// The stripe as the plan saw it: what the compare-and-set compares with.
+    /// Its row at planning time, which is the expected value for the compare-and-set.
     pub row: StripeRow,
     /// Positions that cannot be read.
     pub missing: Vec<u8>,
 }
 
 impl Rebuild {
-    /// How many further losses the stripe survives at the moment. The planner's first order.
+    /// How many further losses the stripe tolerates. This is the primary sort key.
     pub fn margin(&self) -> i32 {
         self.row.shape.geometry.m() as i32 - self.missing.len() as i32
     }
 
-    /// The most exposed first, then the oldest.
+    /// Least redundancy first, then oldest.
     fn rank(&self) -> (i32, StripeId) {
         (self.margin(), self.stripe)
     }
 
-    /// What it takes in memory.
+    /// The memory needed to execute it.
     pub fn memory_bytes(&self) -> u64 {
         one_decoded(&self.row)
     }
 }
 
-/// What it takes in memory to make one chunk of a stripe out of k others.
+/// The memory needed to decode one chunk from k others.
 fn one_decoded(row: &StripeRow) -> u64 {
     (row.shape.geometry.k() as u64 + 1) * u64::from(row.shape.chunk_bytes)
 }
 
-/// A chunk that no stripe names.
+/// A chunk that no stripe references.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Orphan {
-    /// Which chunk.
+    /// The chunk.
     pub chunk: ChunkName,
     /// The drive that holds it.
     pub drive: DriveId,
 }
 
-/// A stripe whose living extents are to be coded again in another geometry.
+/// A stripe whose live extents are to be re-encoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reshape {
-    /// Which stripe.
+    /// The stripe.
     pub stripe: StripeId,
-    /// The stripe as the plan saw it.
+    /// Its row at planning time.
     pub row: StripeRow,
-    /// How many further losses it survives at the moment.
+    /// How many further losses it tolerates.
     pub margin: u8,
-    /// Extents that live in it.
+    /// Number of live extents.
     pub extents: u32,
-    /// Their bytes.
+    /// Their total size.
     pub bytes: u64,
-    /// The geometry that they are to have.
+    /// The target geometry.
     pub to: Geometry,
 }
 
 impl Reshape {
-    /// The most exposed first, then the oldest.
+    /// Least redundancy first, then oldest.
     fn rank(&self) -> (u8, StripeId) {
         (self.margin, self.stripe)
     }
 
-    /// Whether it survives fewer losses than its geometry promises.
+    /// Whether it has less redundancy than its geometry provides.
     pub fn is_exposed(&self) -> bool {
         usize::from(self.margin) < self.row.shape.geometry.m()
     }
 
-    /// What it takes in memory: what is read of the stripe, and what becomes of it.
+    /// The memory needed for the old stripe's data and the new chunks.
     pub fn memory_bytes(&self) -> u64 {
         self.row.shape.data_bytes() + self.peak_bytes()
     }
 
-    /// What the new chunks take on the drives. The old ones are given back later, when nobody can read them any more.
+    /// The disk space of the new chunks. The old ones are freed later by garbage collection.
     pub fn peak_bytes(&self) -> u64 {
         self.bytes.div_ceil(self.to.k() as u64) * self.to.positions() as u64
     }
 }
 
-/// What one pass wants done.
+/// The work of one pass.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Stripes to be rebuilt, the most exposed first.
+    /// Stripes to rebuild, least redundancy first.
     pub rebuilds: Vec<Rebuild>,
-    /// Stripes to be re-encoded, the most exposed first.
+    /// Stripes to re-encode, least redundancy first.
     pub reshapes: Vec<Reshape>,
-    /// How soon stripes that are to be re-encoded once the drives have stood for longer are due; none where there are none.
+    /// The time until the next delayed re-encoding is due, if any.
     pub reshape_due: Option<Duration>,
-    /// Sound stripes of which positions are to go elsewhere, behind everything that makes data safer.
+    /// Intact stripes with positions to move. These run after all work that restores redundancy.
     pub relocations: Vec<Relocation>,
     /// Orphans to be condemned.
     pub orphans: Vec<Orphan>,
-    /// More was found than fits; the next pass plans the rest.
+    /// Whether more work was found than fits. The next pass plans the rest.
     pub truncated: bool,
 }
 
-/// The most stripes in one plan: what is planned holds memory, and the rows move on meanwhile.
+/// Maximum rebuilds per plan. Plans take memory and become stale.
 pub const PLAN_REBUILDS_MAX: usize = 16 * 1024;
 
-/// The most re-encoded stripes in one plan.
+/// Maximum re-encodings per plan.
 pub const PLAN_RESHAPES_MAX: usize = 16 * 1024;
 
-/// As many living bytes are coded together, unless one stripe alone has more.
+/// Maximum live bytes per batch, unless a single stripe has more.
 const BATCH_BYTES_MAX: u64 = 8 * MIB;
 
-/// As many bytes are read for it, what has died included: they are held in memory.
+/// Maximum bytes read into memory per batch, including dead data.
 const BATCH_READ_BYTES_MAX: u64 = 16 * MIB;
 
-/// The most orphans in one plan.
+/// Maximum orphans per plan.
 pub const PLAN_ORPHANS_MAX: usize = 16 * 1024;
 
 impl Plan {
-    /// Adds a stripe with missing positions. Of more than there is room for the most exposed stay, wherever they are found.
+    /// Adds a stripe with missing positions. If the plan overflows, the stripes with the least redundancy are kept.
     pub fn rebuild(&mut self, stripe: StripeId, row: &StripeRow, missing: &[u8]) {
         if missing.is_empty() {
             return;
@@ -138,7 +138,7 @@ impl Plan {
         }
     }
 
-    /// Adds a stripe that is to have another geometry. Of more than there is room for the most exposed stay.
+    /// Adds a stripe to re-encode. If the plan overflows, the stripes with the least redundancy are kept.
     pub fn reshape(&mut self, reshape: Reshape) {
         self.reshapes.push(reshape);
         if self.reshapes.len() == 2 * PLAN_RESHAPES_MAX {
@@ -146,7 +146,7 @@ impl Plan {
         }
     }
 
-    /// Adds a stripe that is sound, and of which positions are to go elsewhere.
+    /// Adds an intact stripe with positions to move.
     pub fn relocate(&mut self, relocation: Relocation) {
         if self.relocations.len() == relocation::PLAN_RELOCATIONS_MAX {
             self.truncated = true;
@@ -155,12 +155,12 @@ impl Plan {
         self.relocations.push(relocation);
     }
 
-    /// Stripes will be due to be re-encoded.
+    /// Records that a delayed re-encoding is due after `after`.
     pub fn reshape_in(&mut self, after: Duration) {
         self.reshape_due = Some(self.reshape_due.map_or(after, |due| due.min(after)));
     }
 
-    /// Leaves out what would take more than so many bytes, the least exposed first; which stripes that were.
+    /// Truncates the re-encodings to fit into `free_bytes`, and returns those removed.
     pub fn keep_within(&mut self, room: u64) -> Vec<Reshape> {
         let mut left = room;
         let fits = self.reshapes.iter().take_while(|reshape| {
@@ -181,7 +181,7 @@ impl Plan {
         self.orphans.push(orphan);
     }
 
-    /// Puts the most exposed stripes first, then the oldest ones, and leaves out what there is no room for.
+    /// Sorts by least redundancy and then age, and truncates to the limits.
     pub fn order(&mut self) {
         self.truncated |= keep_foremost(&mut self.rebuilds, PLAN_REBUILDS_MAX, Rebuild::rank);
         self.truncated |= keep_foremost(&mut self.reshapes, PLAN_RESHAPES_MAX, Reshape::rank);
@@ -195,7 +195,7 @@ impl Plan {
     }
 }
 
-/// Leaves so many of a list, those with the least rank, in any order; whether there were more.
+/// Keeps the `capacity` items of lowest rank, in any order. Returns whether any were dropped.
 fn keep_foremost<T, K: Ord>(list: &mut Vec<T>, most: usize, rank: impl Fn(&T) -> K) -> bool {
     let more = list.len() > most;
     if more {
@@ -205,8 +205,8 @@ fn keep_foremost<T, K: Ord>(list: &mut Vec<T>, most: usize, rank: impl Fn(&T) ->
     more
 }
 
-/// Stripes that are re-encoded together, in the order of the plan: small extents of several stripes share one, what was
-/// coded for itself stays for itself.
+/// Groups stripes into batches in plan order. Packed stripes may be combined; a stripe with one large extent stays
+/// alone.
 pub fn batches(reshapes: Vec<Reshape>) -> Vec<Vec<Reshape>> {
     let mut batches: Vec<Vec<Reshape>> = Vec::new();
     let (mut extents, mut bytes, mut read) = (0, 0, 0);
@@ -234,27 +234,27 @@ pub fn batches(reshapes: Vec<Reshape>) -> Vec<Vec<Reshape>> {
     batches
 }
 
-/// Why a plan must not run: a planner's mistake, found before it costs anything.
+/// Why a plan failed validation. This indicates a bug in the planner.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UnsoundPlan {
-    /// A position that the stripe does not have, or one that is named twice.
-    #[error("{0} has no such positions: {1:?}")]
+    /// A position is out of range or listed twice.
+    #[error("{0} has invalid positions: {1:?}")]
     NoSuchPositions(StripeId, Vec<u8>),
-    /// More positions are missing than the stripe survives: nothing can be rebuilt from what is left.
-    #[error("{0} has lost more than it survives: {1:?}")]
+    /// More positions are missing than can be rebuilt.
+    #[error("{0} is missing too many positions to rebuild: {1:?}")]
     Lost(StripeId, Vec<u8>),
-    /// The same stripe twice.
+    /// A stripe is planned twice.
     #[error("{0} is planned twice")]
     Twice(StripeId),
-    /// A stripe that would be as it is already, or survive fewer losses than it does.
-    #[error("{0} would become {1}, which is nothing better")]
+    /// A re-encoding would keep the geometry or reduce the redundancy.
+    #[error("re-encoding {0} as {1} would not improve it")]
     NoBetter(StripeId, Geometry),
-    /// An orphan that a planned stripe names.
-    #[error("{0} is condemned while its stripe names it")]
+    /// A planned stripe references a chunk listed as an orphan.
+    #[error("{0} is condemned although its stripe references it")]
     CondemnsLiving(ChunkName),
 }
 
-/// Judges a plan by itself: whatever a planner believes, these hold.
+/// Validates a plan independently of the planner.
 pub fn check(plan: &Plan) -> Result<(), UnsoundPlan> {
     let mut seen = HashSet::new();
     let mut living = HashSet::new();
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_exposed_stripe_comes_first() {
+    fn least_redundant_stripe_comes_first() {
         let mut plan = Plan::default();
         let (whole, row) = stripe(1);
         plan.rebuild(whole, &row, &[3]);
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unsound_plan_is_found_before_it_runs() {
+    fn invalid_plans_fail_the_check() {
         let (id, row) = stripe(1);
         let mut plan = Plan::default();
         plan.rebuild(id, &row, &[1]);
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_that_makes_nothing_better_is_unsound() {
+    fn reshape_without_benefit_is_invalid() {
         let mut plan = Plan::default();
         plan.reshape(reshape(1, 0, 1, 10));
         assert_eq!(check(&plan), Ok(()));
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_exposed_are_re_encoded_as_far_as_there_is_room() {
+    fn reshapes_are_truncated_to_free_space_by_priority() {
         let mut plan = Plan::default();
         for (counter, margin) in [(1, 2), (2, 0), (3, 1), (4, 0)] {
             plan.reshape(reshape(counter, margin, 1, 400));
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn small_stripes_are_joined_within_bounds_and_large_ones_are_not() {
+    fn batches_combine_small_stripes_within_limits() {
         let shape = |found: Vec<Vec<Reshape>>| found.iter().map(Vec::len).collect::<Vec<_>>();
         let small = |counter| reshape(counter, 0, 100, MIB);
         assert_eq!(shape(batches((0..20).map(small).collect())), [8, 8, 4], "eight MiB");
@@ -396,16 +396,16 @@ mod tests {
         assert_eq!(shape(batches((0..5).map(tiny).collect())), [2, 2, 1], "a thousand extents");
         let mut hollow: Vec<Reshape> = (0..5).map(|counter| reshape(counter, 0, 1, 10)).collect();
         hollow.iter_mut().for_each(|reshape| reshape.row.shape.chunk_bytes = 3 << 20);
-        assert_eq!(shape(batches(hollow)), [2, 2, 1], "what has died is read as well");
+        assert_eq!(shape(batches(hollow)), [2, 2, 1], "dead data is read too");
         let mut mixed: Vec<Reshape> = (0..4).map(small).collect();
         mixed[1].row.shape.block_bytes = LARGE_BLOCK_BYTES;
         assert_eq!(shape(batches(mixed)), [1, 1, 2]);
-        assert_eq!(shape(batches(vec![reshape(1, 0, 1024, 9 * MIB)])), [1], "one is always taken");
+        assert_eq!(shape(batches(vec![reshape(1, 0, 1024, 9 * MIB)])), [1], "a single stripe always fits");
         assert!(batches(Vec::new()).is_empty());
     }
 
     #[test]
-    fn a_stripe_is_relocated_or_mended_and_not_both() {
+    fn stripe_cannot_be_both_relocated_and_rebuilt() {
         let (id, row) = stripe(1);
         let mut plan = Plan::default();
         let leaving = |position| Leaving { position, to: None };
@@ -419,11 +419,11 @@ mod tests {
         assert_eq!(check(&plan), Err(UnsoundPlan::Twice(id)));
         plan.rebuilds.clear();
         plan.condemn(Orphan { chunk: row.chunk(id, 0).unwrap(), drive: DriveId(0) });
-        assert!(matches!(check(&plan), Err(UnsoundPlan::CondemnsLiving(_))), "it is read before it goes");
+        assert!(matches!(check(&plan), Err(UnsoundPlan::CondemnsLiving(_))), "the chunk is still referenced");
     }
 
     #[test]
-    fn a_plan_is_bounded_and_the_most_exposed_are_in_it() {
+    fn truncated_plan_keeps_least_redundant_stripes() {
         let mut plan = Plan::default();
         let many = 3 * PLAN_REBUILDS_MAX as u64;
         for counter in 0..many {

@@ -79,8 +79,8 @@ impl Quarantine {
         self.sessions.values().map(|session| session.chunks).sum()
     }
 
-    /// Rechecks the result of a census, and records in the log if it shows a rollback. Returns whether that was new: more
-    /// chunks are quarantined then, and the census must be repeated.
+    /// Rechecks the result of a scan, and records in the log if it shows a rollback. Returns whether that was new: more
+    /// chunks are quarantined then, and the scan must be repeated.
     pub(crate) async fn detect_rollback(&mut self, client: &Client) -> Result<bool, RepairError> {
         if self.sessions.is_empty() {
             return Ok(false);

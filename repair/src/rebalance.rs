@@ -1,5 +1,5 @@
-//! Where the ring would put data, against where it is. Only positions move whose drive is not among the ring's choice, so one
-//! drive more among N takes about 1/N of the data, and nothing else goes anywhere.
+//! Plans rebalancing by comparing each stripe's placement with the ring's. Only positions on drives that the ring does
+//! not choose are moved, so adding one drive to N moves about 1/N of the data.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use crate::jobs::Amount;
 use crate::plan::relocation::Leaving;
 use crate::room::spare_bytes;
 
-/// What the ring would have moved of one stripe: in an order in which no node ever holds more of it than it does now or will in the
-/// end, so that no step makes it less safe.
+/// The moves that bring a stripe to the ring's placement. They are ordered so that no node ever holds more chunks than
+/// it does at the start or the end, and so no step reduces fault tolerance.
 pub fn moves(
     ring: &Ring,
     states: &BTreeMap<DriveId, DriveRow>,
@@ -27,7 +27,7 @@ pub fn moves(
     stripe: StripeId,
     row: &StripeRow,
 ) -> Vec<Leaving> {
-    // Fewer drives than positions: it stays as it is.
+    // With fewer drives than positions, leave the stripe alone.
     let Ok(wanted) = ring.place(stripe, row.positions.len(), usable) else { return Vec::new() };
     let holds = |drive: &DriveId| row.positions.iter().any(|placed| placed.drive == *drive);
     let mut leaving: Vec<u8> = (0u8..)
@@ -39,7 +39,7 @@ pub fn moves(
         return Vec::new();
     }
     let mut targets: Vec<DriveId> = wanted.into_iter().filter(|drive| !holds(drive)).collect();
-    assert_eq!(leaving.len(), targets.len(), "both are as many distinct drives as there are positions");
+    assert_eq!(leaving.len(), targets.len(), "both placements have one distinct drive per position");
     let node = |drive: &DriveId| states.get(drive).map(|row| row.node);
     let mut load: BTreeMap<Option<NodeId>, usize> = BTreeMap::new();
     for placed in &row.positions {
@@ -47,13 +47,13 @@ pub fn moves(
     }
     let mut moves = Vec::with_capacity(leaving.len());
     while !leaving.is_empty() {
-        // What the node that gains would hold behind the step.
+        // The number of chunks that the target's node would hold after the move.
         let gains = |from: usize, to: usize| {
             let (from, to) = (node(&row.positions[usize::from(leaving[from])].drive), node(&targets[to]));
             load.get(&to).copied().unwrap_or(0) + usize::from(from != to)
         };
         let pairs = (0..leaving.len()).flat_map(|from| (0..targets.len()).map(move |to| (from, to)));
-        let (from, to) = pairs.min_by_key(|&(from, to)| gains(from, to)).expect("as many leave as there are targets");
+        let (from, to) = pairs.min_by_key(|&(from, to)| gains(from, to)).expect("there is one target per moving position");
         let (position, target) = (leaving.remove(from), targets.remove(to));
         *load.entry(node(&row.positions[usize::from(position)].drive)).or_default() -= 1;
         *load.entry(node(&target)).or_default() += 1;
@@ -62,46 +62,46 @@ pub fn moves(
     moves
 }
 
-/// How many pages of stripes are looked at for one part of a plan: few enough that it is soon there, with a thousand drives, too.
+/// Pages of stripes examined per call: few enough to respond quickly even with a thousand drives.
 const PAGES: usize = 128;
 
-/// What rebalancing would move of some stripes.
+/// A preview of rebalancing for a range of stripes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RebalancePlan {
-    /// All chunks there are.
+    /// All chunks in the range.
     pub all: Amount,
     /// Those that would move.
     pub moving: Amount,
-    /// What each drive has now, gains, loses, and may be filled with.
+    /// The effect on each drive.
     pub drives: BTreeMap<DriveId, Share>,
-    /// The last stripe that was looked at, where there may be more.
+    /// The last stripe examined, if there may be more.
     pub next: Option<StripeId>,
 }
 
-/// One drive's part in it.
+/// The effect of rebalancing on one drive.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
-    /// What people call it.
+    /// The drive's label.
     pub label: String,
     /// Bytes on it now.
     pub bytes: u64,
-    /// Bytes that come.
+    /// Bytes that it would receive.
     pub gains: u64,
-    /// Bytes that go.
+    /// Bytes that would move off it.
     pub loses: u64,
-    /// What it may be filled with.
+    /// Its usable free space.
     pub room_bytes: u64,
 }
 
 impl Share {
-    /// Whether all that would come has room; if not, as much comes as fits.
+    /// Whether all incoming data fits. If not, the drive receives as much as fits.
     pub fn has_room(&self) -> bool {
         self.gains <= self.room_bytes
     }
 }
 
-/// Looks at the next stripes behind one, and moves nothing. There may be millions: nobody should have to wait for all of them at
-/// once, and no view should be held for so long.
+/// Previews the next range of stripes after `after`. The preview is paginated so that no call takes long or holds a
+/// view for long.
 pub async fn plan(
     client: &Client,
     drives: &Arc<Drives>,
@@ -134,14 +134,14 @@ async fn survey(
         for (stripe, row) in &page {
             plan.count(row, &moves(ring, &states, usable, *stripe, row));
         }
-        // Others want to be served.
+        // Let other tasks run.
         tokio::task::yield_now().await;
     }
     Ok(RebalancePlan { next: after, ..plan })
 }
 
 impl RebalancePlan {
-    /// Adds what was found among later stripes.
+    /// Merges in the preview of the following range.
     pub fn add(&mut self, later: Self) {
         let Self { all, moving, drives, next } = later;
         self.all.add(all);
@@ -181,7 +181,7 @@ mod tests {
 
     const STRIPES: u64 = 3000;
 
-    /// So many drives, some on each node.
+    /// A cluster of `drives` drives with `on_each` per node.
     fn cluster(drives: u64, on_each: u64) -> (Ring, BTreeMap<DriveId, DriveRow>) {
         let row = |drive: u64| DriveRow {
             node: NodeId(drive / on_each),
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn one_drive_more_takes_its_share_and_nothing_else_moves() {
+    fn adding_a_drive_moves_only_its_share() {
         let geometry: Geometry = "4+2".parse().unwrap();
         for (before, on_each) in [(7, 1), (12, 1), (23, 4)] {
             let (old, _) = cluster(before, on_each);
@@ -222,7 +222,7 @@ mod tests {
                 assert!(found.len() <= 1 || on_each > 1, "{found:?}");
                 (all, moved) = (all + row.positions.len(), moved + found.len());
                 let (again, unmoved) = placed(&new, geometry, counter);
-                assert!(moves(&new, &states, &|_| true, again, &unmoved).is_empty(), "what is there stays");
+                assert!(moves(&new, &states, &|_| true, again, &unmoved).is_empty(), "a balanced stripe does not move");
             }
             let share = moved as f64 / all as f64 * (before + 1) as f64;
             assert!((0.8..=1.2).contains(&share), "{share} times 1/{} moves", before + 1);
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn no_step_puts_more_on_a_node_than_before_or_in_the_end() {
+    fn no_move_exceeds_initial_or_final_node_load() {
         let geometry: Geometry = "4+2".parse().unwrap();
         let (old, _) = cluster(8, 2);
         let (new, states) = cluster(12, 2);

@@ -1,14 +1,13 @@
-//! A bucket that has another profile now: what was there before is written anew, extent by extent.
+//! Rewrites a bucket's existing data, extent by extent, after its profile has changed.
 //!
 //! ```text
-//! versions of the bucket, in order -> extents of another profile or geometry -> read, coded together, durable, read back
-//!                                                                                        -> MoveExtent, ProfileOfExtent
-//! a whole walk that finds none, begun when nothing was under way from before (late) -> Recoded: the log says that it is done
+//! the bucket's versions -> extents with another profile or geometry -> read, encode, write, verify -> MoveExtent
+//! a full walk finds none, and no older write was in flight when it started -> Recoded: the change is complete
 //! ```
 //!
-//! An extent keeps its name, so nothing that refers to it changes, and whoever reads meanwhile finds it in one place or the
-//! other. What is written over, deleted or moved by somebody else meanwhile is refused by itself. A daemon that ends in the midst
-//! of it leaves nothing to be remembered: the next one walks again, and passes over what is done.
+//! An extent keeps its id, so nothing that references it changes, and concurrent readers find it in either location.
+//! The move of an extent that was overwritten, deleted or moved in the meantime is rejected individually. No progress
+//! is persisted: the next leader walks the bucket again and skips what is done.
 
 mod late;
 
@@ -39,28 +38,28 @@ use crate::jobs::{Amount, JobKind};
 use crate::moments::Moment;
 use late::{Late, Seen};
 
-/// As many bytes are coded together, unless one extent alone has more.
+/// Maximum bytes per batch, unless a single extent is larger.
 const BATCH_BYTES_MAX: u64 = 8 * MIB;
 
-/// An extent of more bytes has a stripe of its own.
+/// A larger extent gets its own stripe.
 const PACKED_BYTES_MAX: u32 = MIB as u32;
 
-/// How many places are looked up between two looks at the rest of the world.
+/// Maximum lookups per batch, after which the task checks for more urgent work.
 const LOOKUPS_MAX: usize = 4096;
 
-/// How many places of a long object are looked up at a time.
+/// Number of extents of a large object located at a time.
 const PLACES: usize = 64;
 
-/// How many times as long as a batch took it rests behind it: readers and writers come first.
+/// The pause after a batch, as a multiple of its duration, to give clients priority.
 const REST_FACTOR: u32 = 1;
 
-/// Why a bucket is not done although everything in it has its profile.
-const UPLOADS: &str = "uploads that began before are under way: complete or abort them";
+/// The wait reason when all existing objects are rewritten but older uploads remain.
+const UPLOADS: &str = "multipart uploads that began before the profile change are still open; complete or abort them";
 
-/// Why nothing is written anew at the moment.
-const NOT_QUIET: &str = "what is less safe than promised comes first";
+/// The wait reason while more urgent work is pending.
+const NOT_QUIET: &str = "waiting for degraded data to be repaired first";
 
-/// What a bucket's extents are to have.
+/// The target profile and geometry of a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Wanted {
     bucket: BucketId,
@@ -68,19 +67,19 @@ struct Wanted {
     geometry: Geometry,
 }
 
-/// An extent that has something else.
+/// An extent that must be rewritten.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Due {
     extent: ExtentId,
     length: u32,
-    /// Where it is; none in the metadata.
+    /// Its stripe and offset, or `None` if it is inline.
     place: Option<(StripeId, u64)>,
     key: ObjectKey,
-    /// Which byte of the object its first one is.
+    /// Its offset within the object.
     offset: u64,
 }
 
-/// Where a walk over a bucket stands: the next row, and how much of its object is behind it.
+/// A position in a bucket: the next row, and the offset within its object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Cursor {
     next: Vec<u8>,
@@ -97,14 +96,14 @@ fn prefix(table: Table, bucket: BucketId) -> Vec<u8> {
     [&[table as u8][..], &bucket.to_bytes()].concat()
 }
 
-/// Some extents that are due.
+/// A batch of extents to rewrite.
 #[derive(Debug, Default)]
 struct Batch {
     due: Vec<Due>,
     seen: BTreeSet<ExtentId>,
     bytes: u64,
     lookups: usize,
-    /// Versions that are behind the walk now, and what they have.
+    /// The versions and bytes examined for this batch.
     passed: Amount,
 }
 
@@ -114,7 +113,8 @@ impl Batch {
         self.due.is_empty() || small && self.due.len() < STRIPE_EXTENTS_MAX && self.due[0].length <= PACKED_BYTES_MAX
     }
 
-    /// Adds what is due of a version, from a byte on. The byte at which the batch was full, or none at the end.
+    /// Adds a version's outdated extents, starting at byte `at`. Returns the offset at which the batch became full, or
+    /// `None` if the version is finished.
     fn version(
         &mut self,
         rows: &impl RowSource,
@@ -154,8 +154,7 @@ impl Batch {
     }
 }
 
-/// Whether an extent is to be written anew. One that something else refers to may be somebody's who was promised more: it never
-/// comes to survive fewer losses.
+/// Whether an extent must be rewritten. A shared extent never loses redundancy, because another object may require it.
 fn is_due(rows: &impl RowSource, wanted: Wanted, row: &ExtentRow) -> Result<bool, RowError> {
     let now = match row.place {
         ExtentPlace::Here { .. } => return Ok(row.profile != wanted.profile),
@@ -168,7 +167,7 @@ fn is_due(rows: &impl RowSource, wanted: Wanted, row: &ExtentRow) -> Result<bool
     Ok(!gives_way && (row.profile != wanted.profile || now != wanted.geometry))
 }
 
-/// The next batch behind a cursor, and the cursor behind it; none at the end.
+/// Collects the next batch, and returns the cursor after it or `None` at the end.
 fn gather(rows: &impl RowSource, wanted: Wanted, mut cursor: Cursor) -> Result<(Batch, Option<Cursor>), RowError> {
     let mut batch = Batch::default();
     loop {
@@ -209,7 +208,7 @@ fn gather(rows: &impl RowSource, wanted: Wanted, mut cursor: Cursor) -> Result<(
     }
 }
 
-/// Buckets whose bytes do not all have their profile yet, as far as is known.
+/// The buckets whose profile change is not yet recorded as complete.
 pub fn unfinished(rows: &impl RowSource) -> Result<Vec<(BucketId, ProfileId)>, RowError> {
     let mut found = Vec::new();
     BucketConfigRow::scan(rows, &[Table::BucketConfig as u8], |(bucket, _), row| {
@@ -226,30 +225,30 @@ pub fn unfinished(rows: &impl RowSource) -> Result<Vec<(BucketId, ProfileId)>, R
 /// How a walk over a bucket ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Walk {
-    /// At its end, and there was something to do.
+    /// It reached the end and rewrote something.
     Found,
-    /// At its end, and everything has the profile.
+    /// It reached the end and everything already had the profile.
     FoundNothing,
-    /// Before: something else is more urgent, too few drives are there, or the bucket is to have another profile again.
+    /// It stopped early: other work is more urgent, there are too few drives, or the profile changed again.
     BrokenOff,
 }
 
-/// The task.
+/// The profile change task.
 pub(crate) struct Recoding(pub(crate) Rewriter);
 
 impl Recoding {
-    /// Looks now and then, until told to stop.
+    /// Runs until the daemon stops.
     pub(crate) async fn run(self) {
         let mut known = BTreeMap::new();
         while self.0.rest(self.0.config.recode_interval).await {
             if let Err(error) = self.pass(&mut known).await {
-                tracing::warn!(error = &error as &dyn std::error::Error, "the re-encoding of a bucket broke off");
+                tracing::warn!(error = &error as &dyn std::error::Error, "cannot re-encode a bucket for its new profile; retrying");
                 self.0.meter.failed(&error);
             }
         }
     }
 
-    /// Walks over each bucket in which there may be something to do.
+    /// Walks each bucket that may have outdated extents.
     async fn pass(&self, known: &mut BTreeMap<(BucketId, ProfileId), Seen>) -> Result<(), RepairError> {
         let (jobs, clock) = (self.0.meter.jobs(), &self.0.clock);
         if !self.0.is_quiet()? {
@@ -264,7 +263,8 @@ impl Recoding {
             for of in unfinished {
                 let seen = known.entry(of).or_insert_with(|| Seen::new(view.index(), clock.elapsed()));
                 let late = seen.late(&view, of, clock.elapsed(), self.0.config.recode_writes_end)?;
-                // Behind a walk that found nothing comes only what was under way then, and all of that still is.
+                // After a clean walk, new outdated data can come only from the writes then in flight. Skip the bucket
+                // until one of them ends.
                 if seen.behind.as_ref() != Some(&late) {
                     let held = BucketLedgerRow::get(&view, &of.0)?.unwrap_or_default();
                     left.add(Amount { chunks: held.versions, bytes: held.bytes });
@@ -282,7 +282,7 @@ impl Recoding {
                 Walk::Found => {}
                 Walk::FoundNothing if late.is_nothing() => {
                     let change = ProfileChange::Recoded { bucket, profile };
-                    // Refused where the bucket has been given another one, or has gone: then that is what comes next.
+                    // Rejected if the bucket was deleted or its profile changed again; the next pass handles that.
                     self.0.stripes.client.propose(vec![Operation::Profile(change)]).await?;
                 }
                 Walk::FoundNothing => {
@@ -303,7 +303,7 @@ impl Recoding {
         Ok(())
     }
 
-    /// What a bucket is to have now; none where that is no longer this profile, or too few drives are there.
+    /// The bucket's target, or `None` if its profile has changed again or there are too few drives.
     fn wanted(
         &self,
         rows: &impl RowSource,
@@ -318,7 +318,7 @@ impl Recoding {
         Ok(geometry.map(|geometry| Wanted { bucket, profile, geometry }))
     }
 
-    /// One walk over a bucket.
+    /// Walks one bucket.
     async fn bucket(&self, bucket: BucketId, profile: ProfileId) -> Result<Walk, RepairError> {
         let (mut cursor, mut found) = (Some(Cursor::beginning(bucket)), false);
         while let Some(from) = cursor {
@@ -326,7 +326,7 @@ impl Recoding {
                 return Ok(Walk::BrokenOff);
             }
             let began = self.0.clock.elapsed();
-            // Held until everything is read: nothing that it names is collected meanwhile.
+            // Hold the view until the data is read, so that it is not garbage-collected.
             let view = self.0.stripes.client.read().await?;
             let Some(wanted) = self.wanted(&view, bucket, profile)? else { return Ok(Walk::BrokenOff) };
             let (batch, next) = gather(&view, wanted, from)?;
@@ -379,7 +379,7 @@ impl Recoding {
         Ok(pending)
     }
 
-    /// Writes extents together; what came to lie there.
+    /// Writes extents as one stripe and returns the amount moved.
     async fn write(&self, profile: ProfileId, due: &[Due], pending: &[PendingExtent]) -> Result<Amount, RepairError> {
         let packing = match due {
             [only] if only.length > PACKED_BYTES_MAX => Packing::Large,

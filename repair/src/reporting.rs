@@ -1,4 +1,4 @@
-//! What is wrong on drives, found out and told on every node, whether its daemon repairs or not.
+//! Verifies reported chunk faults and forwards confirmed damage to the repair leader. Runs on every node.
 
 mod examining;
 mod telling;
@@ -17,24 +17,24 @@ use crate::damage::Damage;
 use crate::faults::FaultQueue;
 use crate::pace::elsewhere::Elsewhere;
 
-/// What it needs of the rest.
+/// The dependencies of damage reporting.
 #[derive(Debug, Clone)]
 pub struct ReportingParts {
-    /// The log.
+    /// A metadata client.
     pub client: Client,
-    /// The drives.
+    /// The chunk stores of all drives.
     pub drives: Arc<Drives>,
-    /// What readers report.
+    /// Faults reported by readers.
     pub faults: Arc<FaultQueue>,
-    /// What of it is damage.
+    /// Confirmed damage.
     pub damage: Arc<Damage>,
-    /// Time.
+    /// The clock.
     pub clock: Arc<dyn Clock>,
-    /// The other nodes, where there are any.
+    /// The other nodes, if any.
     pub elsewhere: Option<Arc<dyn Elsewhere>>,
 }
 
-/// The tasks that do so.
+/// A handle to the reporting tasks.
 #[derive(Debug)]
 pub struct Reporting {
     stop: CancellationToken,
@@ -42,7 +42,7 @@ pub struct Reporting {
 }
 
 impl Reporting {
-    /// Starts them. They rest so long between two looks.
+    /// Starts the tasks, which pause for `interval` between rounds.
     pub fn start(parts: ReportingParts, rest: Duration) -> Self {
         let stop = CancellationToken::new();
         let mut tasks = vec![tokio::spawn(Examiner::new(parts.clone(), rest, stop.clone()).run())];
@@ -53,12 +53,12 @@ impl Reporting {
         Self { stop, tasks }
     }
 
-    /// Stops them at once: what they know may be lost with the process.
+    /// Stops the tasks immediately. Pending reports are dropped; later reads or scrubs repeat them.
     pub async fn stop(self) {
         self.stop.cancel();
         for task in self.tasks {
             if let Err(error) = task.await {
-                tracing::error!(%error, "a task that reports damage did not end by itself");
+                tracing::error!(%error, "a damage reporting task panicked or was aborted");
             }
         }
     }

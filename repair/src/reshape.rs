@@ -1,13 +1,14 @@
-//! Which stripes are to have another geometry: what fits the drives that there are, with the profile's m always.
+//! Decides which stripes to re-encode so that their geometry fits the available drives. The number of parity chunks is
+//! never reduced.
 //!
 //! ```text
-//! drives have been too few for a stripe that lost positions --for long enough--> narrower: what fits   (4+2 -> 2+2)
-//! a narrow stripe, and drives enough for a wider one --------for as long-------> wider, up to the profile's
+//! a degraded stripe, and too few drives to rebuild it --after a delay--> a narrower geometry (4+2 -> 2+2)
+//! a narrow stripe, and enough drives for a wider one ---after a delay--> wider, up to the profile's geometry
 //! ```
 //!
-//! For how long is judged from the log's own record of when drives came and left, so that another daemon that takes over
-//! begins from the same moment. Pure: drives and time in, a judgement for each stripe out. What is re-encoded, and whether
-//! there is room for it, is the plan's matter.
+//! Delays are measured from the times in the drive rows, so they do not restart when another daemon takes over. Pure:
+//! it maps the drives and the time to an action for each stripe. The plan decides whether there is space to carry it
+//! out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,49 +20,49 @@ use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 
 use crate::config::RepairConfig;
 
-/// What the drives allow, and since when.
+/// The geometries that the drives allow, and since when.
 #[derive(Debug, Clone)]
 pub struct Fitting {
-    /// What STANDARD asks for.
+    /// The geometry of the STANDARD profile.
     standard: Geometry,
-    /// What the other profiles ask for.
+    /// The geometries of the other profiles.
     others: BTreeMap<ProfileId, Geometry>,
-    /// Active drives that answer and take writes.
+    /// Active drives that respond and accept writes.
     usable: BTreeSet<DriveId>,
-    /// When the active drives became so, the newest first.
+    /// When each active drive became active, newest first.
     came: Vec<WallTime>,
-    /// When the others ceased to be, the newest first.
+    /// When each other drive last changed state, newest first.
     left: Vec<WallTime>,
     now: WallTime,
     exposed_after: Duration,
     rest_after: Duration,
 }
 
-/// What is to be done about a stripe.
+/// The action for a stripe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Judgement {
-    /// Nothing: it is as it should be, or nothing can be done before a drive answers.
+    /// None is needed, or none is possible until a drive responds.
     Keep,
-    /// Each missing position has a drive to go to.
+    /// Every missing position has a target drive.
     Rebuild,
-    /// Its living extents go into stripes of this geometry.
+    /// Re-encode its live extents in this geometry.
     Reshape(Geometry),
-    /// The same, once the drives have been as they are for this much longer.
+    /// Re-encode it later, if the drives stay as they are.
     Later {
-        /// How long.
+        /// The remaining delay.
         after: Duration,
-        /// Whether some of the missing positions have a drive to go to until then.
+        /// Whether some missing positions can be rebuilt in the meantime.
         rebuild: bool,
     },
-    /// It is less safe than promised, and only another drive helps.
+    /// It is degraded and cannot be fully repaired without another drive.
     NeedsDrive {
-        /// Whether some of the missing positions have a drive to go to.
+        /// Whether some missing positions can be rebuilt.
         rebuild: bool,
     },
 }
 
 impl Fitting {
-    /// `takes` says of an active drive whether it answers and takes writes.
+    /// `accepts_writes` reports whether an active drive responds and is writable.
     pub fn new(
         standard: Geometry,
         drives: &BTreeMap<DriveId, DriveRow>,
@@ -88,17 +89,17 @@ impl Fitting {
         }
     }
 
-    /// The same, knowing what profiles beside STANDARD ask for.
+    /// Adds the geometries of profiles other than STANDARD.
     pub fn knowing(self, profiles: impl IntoIterator<Item = (ProfileId, Geometry)>) -> Self {
         Self { others: profiles.into_iter().collect(), ..self }
     }
 
-    /// What is asked for a stripe.
+    /// The geometry of a stripe's profile.
     fn asked(&self, row: &StripeRow) -> Geometry {
         self.others.get(&row.profile()).copied().unwrap_or(self.standard)
     }
 
-    /// Whether a sound stripe has another geometry than its profile's.
+    /// Whether an intact stripe has full redundancy in a geometry other than its profile's.
     pub fn is_reshaped(&self, row: &StripeRow) -> bool {
         let (geometry, asked) = (row.shape.geometry, self.asked(row));
         geometry.k() != asked.k() && geometry.m() >= asked.m()
@@ -109,14 +110,14 @@ impl Fitting {
         &self.usable
     }
 
-    /// What is to be done about a stripe with these positions missing and so many on drives that do not answer.
+    /// Chooses the action for a stripe with the given missing positions and number of unreachable ones.
     pub fn judge(&self, row: &StripeRow, missing: &[u8], unreachable: usize) -> Judgement {
         let geometry = row.shape.geometry;
         let away = missing.len() + unreachable;
         if away > geometry.m() {
             return Judgement::Keep;
         }
-        // Never to a smaller m: somebody who shares the bytes may have been promised the greater one.
+        // Never reduce m: another object that shares the data may require it.
         let fits = self.asked(row).fit(self.usable.len()).filter(|to| to.m() >= geometry.m());
         if missing.is_empty() {
             return match fits {
@@ -131,7 +132,7 @@ impl Fitting {
             .filter(|(position, _)| !missing.contains(position))
             .map(|(_, placed)| placed.drive)
             .collect();
-        // Not by the usable ones: there may be a thousand of them for each stripe that has lost a chunk.
+        // Iterate over the holders, not the usable drives, of which there may be a thousand.
         let free = self.usable.len() - holders.iter().filter(|&drive| self.usable.contains(drive)).count();
         if free >= missing.len() {
             return Judgement::Rebuild;
@@ -145,7 +146,7 @@ impl Fitting {
 
     fn once(&self, since: Option<WallTime>, delay: Duration, to: Geometry, rebuild: bool) -> Judgement {
         let Some(since) = since else {
-            // By the log there are drives enough, or too few; what is in the way is that some take no writes.
+            // The drive states do not justify a change; the obstacle is that some active drives accept no writes.
             return Judgement::NeedsDrive { rebuild };
         };
         let stood = Duration::from_millis(self.now.0.saturating_sub(since.0));
@@ -155,14 +156,15 @@ impl Fitting {
         }
     }
 
-    /// Since when fewer than so many drives are active; none while as many are. The drives that left last are those that
-    /// are missed: with one too few since the newest departure, with two since the one before it.
+    /// Since when fewer than `positions` drives have been active, or `None` if there are enough. A shortfall of one
+    /// dates from the latest departure, a shortfall of two from the one before it, and so on.
     fn short_since(&self, positions: usize) -> Option<WallTime> {
         let short = positions.checked_sub(self.came.len()).filter(|&short| short > 0)?;
         Some(self.left.get(short - 1).copied().unwrap_or_default())
     }
 
-    /// Since when as many drives are active; none while fewer are. Drives beyond that number may come and go.
+    /// Since when at least `positions` drives have been active, or `None` if there are fewer. Changes among additional
+    /// drives do not count.
     fn stood_since(&self, positions: usize) -> Option<WallTime> {
         let spare = self.came.len().checked_sub(positions)?;
         Some(self.came.get(spare).copied().unwrap_or_default())

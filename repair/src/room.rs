@@ -1,7 +1,7 @@
-//! How much of a drive background jobs may fill.
+//! Limits how much of a drive background jobs may fill.
 //!
-//! They stop before clients are refused. Otherwise clients would find no space where data was moved to, and two machines that are
-//! switched off by accident would fill up all others.
+//! They stop before client writes would be rejected. Otherwise moving data could use up the clients' space, and two
+//! machines switched off by accident would fill all the others.
 
 use cairn_core::chunk_store::DriveHealth;
 use cairn_core::units::{GIB, MIB};
@@ -22,7 +22,7 @@ pub fn spare_bytes(health: &DriveHealth) -> u64 {
     health.available_bytes.saturating_sub(margin)
 }
 
-/// The space of the active drives that answer and take writes.
+/// The space of the active drives that respond and accept writes.
 pub(crate) struct Room(Vec<DriveHealth>);
 
 impl Room {
@@ -44,7 +44,7 @@ impl Room {
         free.len().checked_sub(drives).and_then(|at| free.get(at).copied()).unwrap_or(0)
     }
 
-    /// What all drives have free together.
+    /// The total free space of all drives.
     pub(crate) fn free_bytes(&self) -> u64 {
         self.0.iter().fold(0, |sum, health| sum.saturating_add(health.available_bytes))
     }

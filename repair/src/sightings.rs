@@ -1,26 +1,26 @@
-//! For how long this daemon has seen each drive in the state that it is in, by its own stopwatch. Pure.
+//! Measures, on the monotonic clock, how long this daemon has seen each drive in its current state. Pure.
 //!
-//! Rows say when a drive's state was changed by the calendar of whoever led the log then. Where that calendar was ahead,
-//! perhaps by years, the drive would have stood for no time at all until the world is as late. So a date that this daemon
-//! knows to be too late is moved back to when it first saw the state. It counts from zero when it begins, so one that
-//! takes over waits no longer than the whole time once more.
+//! A drive row's timestamp comes from the clock of the metadata leader at the time. If that clock was ahead, perhaps by
+//! years, delays measured from it would not start until real time caught up. A timestamp that is provably too late is
+//! therefore moved back to when this daemon first saw the state. A new daemon starts from zero, so it waits at most one
+//! more full delay.
 
 use std::collections::BTreeMap;
 
 use cairn_core::{DriveId, Elapsed, LogIndex, WallTime};
 use cairn_state_machine::rows::topology::DriveRow;
 
-/// When each drive was first seen as it is.
+/// When each drive was first seen in its current state.
 #[derive(Debug, Clone, Default)]
 pub struct Sightings {
-    /// By drive: where in the log its state was last changed, and when that was first seen.
+    /// For each drive, the log index of its last state change and when that was first seen.
     seen: BTreeMap<DriveId, (LogIndex, Elapsed)>,
-    /// When drives were looked at last.
+    /// When `observe` was last called.
     looked: Elapsed,
 }
 
 impl Sightings {
-    /// Looks at all drives there are.
+    /// Records the current states of all drives.
     pub fn look(&mut self, drives: &BTreeMap<DriveId, DriveRow>, now: Elapsed) {
         self.looked = now;
         self.seen.retain(|drive, _| drives.contains_key(drive));
@@ -32,7 +32,7 @@ impl Sightings {
         }
     }
 
-    /// When the state of a drive was changed, by a calendar that says `now` and no later than it was seen.
+    /// The wall-clock time of a drive's last state change, capped at when that state was first seen.
     pub fn changed(&self, drive: DriveId, row: &DriveRow, now: WallTime) -> WallTime {
         let Some((_, first)) = self.seen.get(&drive).filter(|(since, _)| *since == row.since) else {
             return row.changed;
@@ -63,33 +63,33 @@ mod tests {
     }
 
     #[test]
-    fn a_date_from_the_future_is_moved_back_to_when_the_state_was_seen() {
+    fn future_timestamp_is_capped_at_first_observation() {
         let (mut sightings, ahead) = (Sightings::default(), row(7, 900_000));
-        assert_eq!(sightings.changed(DRIVE, &ahead, WallTime(50_000)), WallTime(900_000), "nothing was seen");
+        assert_eq!(sightings.changed(DRIVE, &ahead, WallTime(50_000)), WallTime(900_000), "not observed yet");
         sightings.look(&BTreeMap::from([(DRIVE, ahead.clone())]), at(100));
         assert_eq!(sightings.changed(DRIVE, &ahead, WallTime(50_000)), WallTime(50_000));
         sightings.look(&BTreeMap::from([(DRIVE, ahead.clone())]), at(108));
         assert_eq!(sightings.changed(DRIVE, &ahead, WallTime(58_000)), WallTime(50_000));
         let again = row(9, 900_000);
         sightings.look(&BTreeMap::from([(DRIVE, again.clone())]), at(110));
-        assert_eq!(sightings.changed(DRIVE, &again, WallTime(60_000)), WallTime(60_000), "it changed meanwhile");
+        assert_eq!(sightings.changed(DRIVE, &again, WallTime(60_000)), WallTime(60_000), "the state changed again");
         assert_eq!(
             sightings.changed(DRIVE, &ahead, WallTime(60_000)),
             WallTime(900_000),
-            "rows that were not looked at"
+            "this state is not the one observed"
         );
     }
 
     #[test]
-    fn a_date_that_can_be_right_stays() {
+    fn plausible_timestamp_is_kept() {
         let (mut sightings, row) = (Sightings::default(), row(7, 20_000));
         sightings.look(&BTreeMap::from([(DRIVE, row.clone())]), at(100));
-        assert_eq!(sightings.changed(DRIVE, &row, WallTime(50_000)), WallTime(20_000), "another daemon saw it come");
+        assert_eq!(sightings.changed(DRIVE, &row, WallTime(50_000)), WallTime(20_000), "the change predates this daemon");
         sightings.look(&BTreeMap::new(), at(101));
         assert_eq!(
             sightings.changed(DRIVE, &row, WallTime(51_000)),
             WallTime(20_000),
-            "and is forgotten with the drive"
+            "the drive is no longer tracked"
         );
     }
 }

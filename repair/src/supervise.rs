@@ -1,18 +1,19 @@
-//! From nodes that fell silent to drives that the log calls lost, and back.
+//! Declares the drives of dead nodes lost, and reactivates them when they return.
 //!
 //! ```text
-//! standings of nodes (a hint), drives that cannot be read, rows --> judge (pure) --> SetDriveState --> the log decides (invariant 6)
-//!                                                                     |
-//!                                                                     +--> held: too much is silent at once, and a person must look
+//! node liveness (a hint), unreadable drives, rows --> decide (pure) --> SetDriveState --> the log (invariant 6)
+//!                                                       |
+//!                                                       +--> held: too many failures at once; needs an operator
 //! ```
 //!
-//! A drive is declared lost when its node is dead, which means silent for longer than the grace time; or when the node lives and the drive
-//! could not be read for as long ([`failing`]). When more failure
-//! domains are silent at once than any stripe survives, nothing is declared: it is more likely a switch than as many
-//! machines, and moving data would not bring back what cannot be read. A lost drive whose node is alive and that
-//! answers is active again; the census then finds what is no longer wanted there.
+//! A drive is declared lost when its node has been unreachable for longer than the grace period, or when the node is
+//! alive but the drive has been unreadable for that long (`failing`). If more failure domains are down at once than a
+//! stripe tolerates, nothing is declared lost: a network failure is more likely, and the data could not be rebuilt
+//! anyway. A lost drive becomes active again when its node is alive and it is readable; the scan then finds its
+//! obsolete chunks.
 //!
-//! Only the holder of the lease proposes. All others watch as well, so that the next one need not begin from nothing.
+//! Only the lease holder proposes changes. The other daemons track liveness too, so a new leader need not start from
+//! scratch.
 
 mod failing;
 
@@ -37,48 +38,48 @@ use crate::lease;
 use crate::meter::Meter;
 use crate::pace::elsewhere::Elsewhere;
 
-/// What is thought of a node.
+/// The liveness of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeStanding {
-    /// It is heard of.
+    /// It is responding.
     Alive,
-    /// It was not heard of for a while: what is on it is read and written around, and nothing moves.
+    /// It has not responded recently. Reads and writes avoid it, but no data is moved.
     Suspect,
-    /// It was not heard of for longer than the grace time.
+    /// It has not responded for longer than the grace period.
     Dead,
 }
 
-/// What is thought of each node that was ever heard of. This process's own node need not be among them.
+/// The liveness of every node that has been seen. The local node may be absent.
 pub type Standings = BTreeMap<NodeId, NodeStanding>;
 
-/// A drive's state that is to change.
+/// A proposed change of a drive's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Change {
-    /// Which drive.
+    /// The drive.
     pub drive: DriveId,
-    /// What it is.
+    /// Its current state.
     pub from: DriveState,
-    /// What it is to be.
+    /// Its new state.
     pub to: DriveState,
 }
 
-/// Why nothing is declared lost although nodes are dead.
+/// Why the drives of dead nodes are not declared lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Held {
-    /// More failure domains are silent at once than a stripe survives.
+    /// More failure domains are down at once than a stripe tolerates.
     TooManySilent {
-        /// Their nodes.
+        /// The affected nodes.
         nodes: Vec<NodeId>,
-        /// How many domains these are.
+        /// Number of affected failure domains.
         domains: usize,
-        /// How many may be.
+        /// Number tolerated.
         most: usize,
     },
-    /// The drives that would remain are too few to hold anything anew.
+    /// Too few drives would remain to store any stripe.
     TooFewLeft {
-        /// How many would.
+        /// Number that would remain.
         left: usize,
-        /// How many it takes.
+        /// Number required.
         least: usize,
     },
 }
@@ -90,47 +91,49 @@ impl fmt::Display for Held {
                 let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
                 write!(
                     f,
-                    "{domains} nodes or zones are silent at once, or have drives that cannot be read, and data survives the loss of \
-                     {most}: none is declared lost before some of them answer or a person decides ({})",
+                    "{domains} nodes or zones are unreachable or have unreadable drives, but data tolerates \
+                     the loss of only {most}. No drive is declared lost until some of them return or an \
+                     operator intervenes. Nodes: {}",
                     nodes.join(", ")
                 )
             }
             Self::TooFewLeft { left, least } => {
-                write!(f, "no drive is declared lost: {left} would remain, and it takes {least} to hold anything")
+                write!(f, "no drive is declared lost: only {left} would remain, and at least {least} are required; \
+                 restore the nodes or add drives")
             }
         }
     }
 }
 
-/// What is to be proposed, and what is held back.
+/// The changes to propose, and why others are withheld.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// Changes of drives' states.
+    /// The drive state changes.
     pub changes: Vec<Change>,
-    /// Why some are missing.
+    /// Why drives are not declared lost, if that applies.
     pub held: Option<Held>,
 }
 
-/// What a judgement is made from.
+/// The inputs of [`decide`].
 #[derive(Debug)]
 pub struct Picture<'a> {
-    /// What is thought of every node that has a drive.
+    /// The liveness of every node that has a drive.
     pub standings: &'a Standings,
-    /// The zones of nodes.
+    /// The zone of each node.
     pub zones: &'a BTreeMap<NodeId, String>,
-    /// The drives.
+    /// The rows of all drives.
     pub drives: &'a BTreeMap<DriveId, DriveRow>,
-    /// Drives that cannot be read although their nodes live.
+    /// Unreadable drives on live nodes.
     pub failing: &'a BTreeSet<DriveId>,
-    /// Those of them that could not be for longer than the grace time.
+    /// Those that have been unreadable for longer than the grace period.
     pub failed: &'a BTreeSet<DriveId>,
-    /// Lost drives that answered when they were asked.
+    /// Lost drives that are readable again.
     pub answering: &'a BTreeSet<DriveId>,
-    /// What STANDARD asks for: its m says how many losses data survives.
+    /// The geometry of the STANDARD profile, whose m is the number of losses tolerated.
     pub standard: Geometry,
 }
 
-/// What follows from a picture.
+/// Decides which drive states to change.
 pub fn judge(picture: &Picture<'_>) -> Verdict {
     let standing = |node: NodeId| picture.standings.get(&node).copied().unwrap_or(NodeStanding::Suspect);
     let counted = |row: &DriveRow| matches!(row.state, DriveState::Active | DriveState::Draining);
@@ -151,7 +154,7 @@ pub fn judge(picture: &Picture<'_>) -> Verdict {
     if dead.is_empty() {
         return verdict;
     }
-    // Those that are only suspect count as well: they may have fallen silent in the same moment.
+    // Suspect nodes count too: they may have failed at the same moment.
     let silent: BTreeSet<NodeId> = (picture.drives.iter())
         .filter(|(drive, row)| {
             counted(row) && (standing(row.node) != NodeStanding::Alive || picture.failing.contains(drive))
@@ -174,20 +177,20 @@ pub fn judge(picture: &Picture<'_>) -> Verdict {
     verdict
 }
 
-/// How many things failed for these nodes to be silent: zones where there are several, nodes where there are not.
+/// The number of failure domains that these nodes span: zones if there are several, and otherwise nodes.
 fn domains(silent: &BTreeSet<NodeId>, picture: &Picture<'_>) -> usize {
     let zone = |node: &NodeId| picture.zones.get(node).map_or("", String::as_str);
     let zones: BTreeSet<&str> = picture.drives.values().map(|row| zone(&row.node)).collect();
     if zones.len() <= 1 {
         return silent.len();
     }
-    // Nodes of which nobody said in which zone they are stand for themselves.
+    // Each node without a zone counts as its own domain.
     let named: BTreeSet<&str> = silent.iter().map(zone).filter(|zone| !zone.is_empty()).collect();
     named.len() + silent.iter().filter(|node| zone(node).is_empty()).count()
 }
 
-/// What is thought of every node that has a drive: what was heard, and for a node that nobody has heard of since this
-/// daemon began to watch, how long that is.
+/// The liveness of every node that has a drive. A node that has never been seen is suspect until this daemon has run
+/// for the grace period, and dead afterwards.
 fn complete(
     heard: &Standings,
     drives: &BTreeMap<DriveId, DriveRow>,
@@ -204,7 +207,7 @@ fn complete(
     drives.values().map(|row| (row.node, of(row.node))).collect()
 }
 
-/// The shell around [`judge`].
+/// The task that gathers the inputs for [`decide`] and proposes its changes.
 #[derive(Debug)]
 pub(crate) struct Supervision {
     pub(crate) client: Client,
@@ -214,13 +217,13 @@ pub(crate) struct Supervision {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) meter: Meter,
     pub(crate) config: RepairConfig,
-    /// Told when a state has changed, or a node has come back: repair looks again.
+    /// Triggers a repair pass when a drive's state has changed or a node has returned.
     pub(crate) wake: Arc<Notify>,
     pub(crate) stop: CancellationToken,
 }
 
 impl Supervision {
-    /// Watches until the daemon stops.
+    /// Runs until the daemon stops.
     pub(crate) async fn run(mut self) {
         let began = self.clock.elapsed();
         let (mut alive, mut failing) = (BTreeSet::new(), Failing::default());
@@ -231,7 +234,7 @@ impl Supervision {
                 biased;
                 () = self.stop.cancelled() => return,
                 changed = self.heard.changed() => if changed.is_err() {
-                    tracing::info!("the membership has ended, and supervision with it");
+                    tracing::info!("the failure detector has stopped; stopping drive supervision");
                     return;
                 },
                 _ = look.tick() => {}
@@ -240,11 +243,11 @@ impl Supervision {
             let now = heard.iter().filter(|(_, standing)| **standing == NodeStanding::Alive).map(|(&node, _)| node);
             let before = std::mem::replace(&mut alive, now.collect());
             if alive.difference(&before).next().is_some() {
-                // What could not be listed before can be now.
+                // The drives of a returning node can be scanned again.
                 self.wake.notify_one();
             }
             if let Err(error) = self.look(&heard, &mut failing, began).await {
-                tracing::warn!(error = &error as &dyn std::error::Error, "nodes could not be judged");
+                tracing::warn!(error = &error as &dyn std::error::Error, "cannot check node and drive health; retrying");
                 self.meter.failed(&error);
                 look.reset_after(self.config.retry_delay);
             }
@@ -252,7 +255,7 @@ impl Supervision {
     }
 
     async fn look(&self, heard: &Standings, failing: &mut Failing, began: Elapsed) -> Result<(), RepairError> {
-        // Nothing is asked of the log while a look at this node's own rows finds nothing to do.
+        // Use the local rows first, and do a linearizable read only if there is something to change.
         let view = self.client.read_stale();
         let Some(own) = self.leads(&view)? else {
             *failing = Failing::default();
@@ -282,14 +285,14 @@ impl Supervision {
         };
         let outcomes = self.client.propose(verdict.changes.iter().map(propose).collect()).await?;
         for (change, outcome) in verdict.changes.iter().zip(&outcomes) {
-            // Whatever it is from now on, it is judged by what is seen of it from now on.
+            // Restart the drive's timer, whatever the outcome.
             failing.forget(change.drive);
             match outcome {
                 Outcome::Done => {
-                    tracing::warn!(drive = %change.drive, from = ?change.from, to = ?change.to, "a drive's state has changed")
+                    tracing::warn!(drive = %change.drive, from = ?change.from, to = ?change.to, "drive state changed")
                 }
-                // Somebody else changed it meanwhile; the next look sees to what.
-                other => tracing::info!(drive = %change.drive, ?other, "a drive's state was not changed"),
+                // The state was changed concurrently. The next check sees the new one.
+                other => tracing::info!(drive = %change.drive, ?other, "drive state change was rejected"),
             }
         }
         if outcomes.contains(&Outcome::Done) {
@@ -298,7 +301,7 @@ impl Supervision {
         Ok(())
     }
 
-    /// Whether these rows still let this daemon lead, and what follows from them.
+    /// Returns whether this daemon is still the leader according to `rows`, and the resulting decision.
     fn judge_rows(
         &self,
         rows: &(impl RowSource + Sync),
@@ -324,7 +327,7 @@ impl Supervision {
         Ok((true, judge(&picture)))
     }
 
-    /// Which node this is, if its daemon leads by these rows.
+    /// This node's id, if its daemon is the leader according to `rows`.
     fn leads(&self, rows: &impl RowSource) -> Result<Option<NodeId>, RowError> {
         let leader = lease::leader(rows)?.filter(|leader| leader.session == self.client.session());
         Ok(leader.map(|leader| leader.node))

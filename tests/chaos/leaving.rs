@@ -208,7 +208,7 @@ fn an_earlier_release_holds_back_what_it_does_not_know_and_does_not_come_back_la
     site.must("one", "cairn bench put --bucket photos --size 4KiB --duration 500ms --keep");
     for machine in machines {
         let (said, code) = site.run("one", ZONE);
-        assert!(code == 1 && said.contains(&format!("not all members know version {ZONE_SINCE}")), "{said}");
+        assert!(code == 1 && said.contains(&format!("not all members support state machine version {ZONE_SINCE}")), "{said}");
         let number = machines.iter().position(|other| *other == machine).unwrap() + 1;
         site.must("one", &format!("cairn node can-stop 10.0.0.{number}:7000 --wait"));
         site.stop(machine);

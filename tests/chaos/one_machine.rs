@@ -264,14 +264,14 @@ async fn two_disks_of_which_one_is_gone_go_on_by_a_word() {
     let refused = s3.put(BUCKET, "new", Bytes::from_static(b"on one")).await;
     let Answer::Said(status, why) = refused else { panic!("{refused:?}") };
     let why = String::from_utf8(why.to_vec()).unwrap();
-    assert!(status == 503 && why.contains("nothing can be written"), "the reason is told: {status} {why}");
+    assert!(status == 503 && why.contains("metadata is read-only"), "the reason is told: {status} {why}");
     let (said_status, code) = server.ask(&["status"]);
-    assert!(code == 3 && said_status.contains("nothing can be written"), "{said_status}");
+    assert!(code == 3 && said_status.contains("metadata is read-only"), "{said_status}");
     let fresh = home.path().join("disk-3");
     fs::create_dir(&fresh).unwrap();
     let (said, code) = server.ask(&["drive", "replace", "disk-2", fresh.to_str().unwrap()]);
     assert!(code != 0 && fs::read_dir(&fresh).unwrap().next().is_none(), "nothing was made of it: {said}");
-    let missing = said_status.split("missing are ").nth(1).unwrap();
+    let missing = said_status.split("Missing drives: ").nth(1).unwrap();
     let names: String = missing.chars().take_while(char::is_ascii_hexdigit).collect();
     server.stop();
     let server = Launch::server(CAIRN, &state, &drives[..1]).args(&["--without", &names]).start();
@@ -304,7 +304,7 @@ async fn two_disks_of_which_one_dies_under_the_server_are_read_on() {
         match s3.put(BUCKET, "new", Bytes::from_static(b"on one")).await {
             Answer::Said(status, why) if status == 503 => {
                 let why = String::from_utf8(why.to_vec()).unwrap();
-                if why.contains("nothing can be written") {
+                if why.contains("metadata is read-only") {
                     break why;
                 }
             }
@@ -315,7 +315,7 @@ async fn two_disks_of_which_one_dies_under_the_server_are_read_on() {
     eprintln!("after {:?}: {why}", begun.elapsed());
     assert_eq!(s3.get(BUCKET, "kept").await.ok(), Bytes::from_static(b"on both"));
     let (said, code) = server.ask(&["status"]);
-    assert!(code == 3 && said.contains("nothing can be written"), "{said}");
+    assert!(code == 3 && said.contains("metadata is read-only"), "{said}");
     assert!(!forgotten.is_finished(), "commands could find it all the time");
     assert!(server.stop().1.success());
     tokio::time::timeout(PATIENCE, forgotten).await.expect("its address goes with it").unwrap();

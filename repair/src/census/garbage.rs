@@ -1,7 +1,7 @@
-//! What is garbage already and therefore no orphan.
+//! The set of chunks that are already marked as garbage, and so must not be reported as orphans.
 //!
-//! After a great deletion that may be more than fits into memory. Then a census looks at a part of all chunks, by their write ids, and only in
-//! that part for orphans; the next census takes another part.
+//! After a mass deletion the set may not fit in memory. A scan then looks for orphans in only one partition of the
+//! chunks, selected by write id, and the next scan picks another.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -13,27 +13,26 @@ use cairn_state_machine::{RowError, RowSource};
 
 use super::{PAGE, damaged, scan_table};
 
-/// The most chunks that are remembered: some 25 MiB.
+/// Maximum number of chunks held: about 25 MiB.
 pub(super) const REMEMBERED_MAX: usize = 256 * 1024;
 
-/// Chunks that are to be deleted.
 #[derive(Debug)]
 pub(super) struct Garbage {
     chunks: BTreeSet<(DriveId, ChunkName)>,
-    /// Which part is looked at: chunks whose counter has the same bits here as the part's number. No bits: all of them.
+    /// A chunk is in the partition if its counter matches `part` in these bits. Zero selects all chunks.
     bits: u64,
     part: u64,
 }
 
 impl Garbage {
-    /// Reads it, of a part where it is more than `most`.
+    /// Reads the garbage rows, narrowing the partition until at most `capacity` remain.
     pub async fn read(rows: &(impl RowSource + Sync), part: u64, most: usize) -> Result<Self, RowError> {
         let mut garbage = Self { chunks: BTreeSet::new(), bits: 0, part };
         let mut from = vec![Table::Garbage as u8];
         loop {
             let (mut seen, mut next) = (0, None);
             scan_table::<GarbageRow>(rows, Table::Garbage, &from, &mut |key, row| {
-                let found = GarbageKey::from_slice(&key[1..]).ok_or_else(|| damaged(key, "key of garbage"))?;
+                let found = GarbageKey::from_slice(&key[1..]).ok_or_else(|| damaged(key, "garbage key"))?;
                 garbage.remember(row.drive, found.chunk, most);
                 seen += 1;
                 if seen < PAGE {
@@ -46,7 +45,7 @@ impl Garbage {
                 Some(next) => from = next,
                 None => return Ok(garbage),
             }
-            // There may be millions, and others want to be served.
+            // There may be millions of rows, so let other tasks run.
             tokio::task::yield_now().await;
         }
     }
@@ -71,7 +70,7 @@ impl Garbage {
         is_in(chunk, self.bits, self.part)
     }
 
-    /// Whether a chunk that no stripe names is an orphan, as far as can be told.
+    /// Whether an unreferenced chunk is in the partition and not already garbage.
     pub fn leaves(&self, drive: DriveId, chunk: &ChunkName) -> bool {
         self.looks_at(chunk) && !self.chunks.contains(&(drive, *chunk))
     }
@@ -96,9 +95,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn garbage_is_never_taken_for_an_orphan_and_each_orphan_is_found_by_some_census() {
+    async fn garbage_is_excluded_and_partitions_cover_all_orphans() {
         let mut rows = MapRows::default();
-        // More than a page, and every third counter is an orphan's.
+        // More than one page. Every third counter is an orphan.
         let is_garbage = |counter: &u64| !counter.is_multiple_of(3);
         for counter in (0..3000).filter(is_garbage) {
             let key = GarbageKey { index: LogIndex(counter % 7), chunk: chunk(counter) };

@@ -1,4 +1,5 @@
-//! What drives hold, compared with what the rows name: by one hash for a range of names, and by the names where it differs.
+//! Compares a drive's chunks with those that the rows expect: first by a hash over a range of names, then by listing if
+//! the hashes differ.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,46 +16,45 @@ use super::garbage::Garbage;
 use crate::plan::PLAN_ORPHANS_MAX;
 use crate::quarantine::Quarantine;
 
-/// Names behind `after`, up to and including `until`; from the beginning and to the end without them.
+/// The chunk names in `(after, until]`. `None` means unbounded.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Range {
     pub after: Option<ChunkName>,
     pub until: Option<ChunkName>,
 }
 
-/// Whether a drive can say what it holds.
+/// A drive's state during one scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Holder {
     Answers,
-    /// It failed to, and is not asked again in this pass.
+    /// A request failed, so the drive is skipped for the rest of the scan.
     Silent,
-    /// The log has given it up, so nobody asks it.
+    /// The drive is lost or removed, and is never queried.
     GivenUp,
 }
 
-/// What a drive holds of one range.
+/// What a drive holds in one range.
 #[derive(Debug)]
 pub(super) enum Held {
-    /// What the rows name, and nothing else.
+    /// Exactly the expected chunks.
     AsNamed,
-    /// The drive does not answer.
+    /// The drive did not respond.
     Unknown,
-    /// The log has given the drive up, or does not know it.
+    /// The drive is lost, removed or unknown.
     GivenUp,
-    /// Something else.
+    /// The drive's contents differ from the rows.
     Otherwise {
-        /// What the rows name and is not there.
+        /// Expected chunks that are absent.
         missing: BTreeSet<ChunkName>,
-        /// How many chunks are there that neither the rows name nor the garbage.
+        /// Number of chunks that are neither referenced nor garbage.
         suspected: u64,
-        /// Which those are, as far as a plan has room for them.
+        /// Their names, up to the capacity of a plan.
         orphans: Vec<ChunkName>,
         /// Unreferenced chunks that are quarantined, and therefore not among the orphans.
         quarantine: Quarantine,
     },
 }
 
-/// Why a drive could not be compared.
 #[derive(Debug, thiserror::Error)]
 enum CompareError {
     #[error(transparent)]
@@ -64,7 +64,7 @@ enum CompareError {
 }
 
 impl Held {
-    /// Whether a chunk that the rows name is there, as far as is known.
+    /// Whether an expected chunk is known to be present.
     pub fn has(&self, name: &ChunkName) -> bool {
         match self {
             Self::AsNamed => true,
@@ -75,7 +75,6 @@ impl Held {
 }
 
 impl Holder {
-    /// By what the log says of the drive.
     pub fn new(state: DriveState) -> Self {
         match state {
             DriveState::Active | DriveState::Draining => Self::Answers,
@@ -83,7 +82,7 @@ impl Holder {
         }
     }
 
-    /// Compares what a drive holds with what the rows name there, in order.
+    /// Compares a drive's chunks in `range` with `expected`, which must be sorted.
     pub async fn look(
         &mut self,
         drives: &Drives,
@@ -106,7 +105,7 @@ impl Holder {
             Ok(held) => Ok(held),
             Err(CompareError::Rows(error)) => Err(error),
             Err(CompareError::Drive(error)) => {
-                tracing::warn!(%drive, %error, "a drive cannot be listed");
+                tracing::warn!(%drive, %error, "cannot list the chunks of a drive");
                 *self = Self::Silent;
                 Ok(Held::Unknown)
             }
@@ -139,7 +138,7 @@ async fn compare(
                 && !quarantine.count(rows, stat.name.write, stat.stored_bytes)?
             {
                 suspected += 1;
-                // One more than there is room for: so the plan knows that there are more.
+                // Keep one more than fits, so that the plan is marked as truncated.
                 if orphans.len() <= PLAN_ORPHANS_MAX {
                     orphans.push(stat.name);
                 }
@@ -157,11 +156,11 @@ async fn within<T>(
     store: &dyn ChunkStore,
     answer: impl Future<Output = Result<T, ChunkError>>,
 ) -> Result<T, ChunkError> {
-    let late = |_| Err(ChunkError::Unavailable(store.drive(), Arc::from("it takes too long for an answer")));
+    let late = |_| Err(ChunkError::Unavailable(store.drive(), Arc::from("request timed out")));
     tokio::time::timeout(patience, answer).await.unwrap_or_else(late)
 }
 
-/// The chunks that stripes name, in order, by the numbers of the drives that they should be on; `placed` says that number of each position.
+/// The expected chunk names, sorted and grouped by drive number. `placed` gives the drive number of each position.
 pub(super) fn names_by_drive(page: &[(StripeId, StripeRow)], placed: &[usize], drives: usize) -> Vec<Vec<ChunkName>> {
     let names = page.iter().flat_map(|(stripe, row)| {
         let positions = (0u8..).zip(&row.positions);
@@ -176,7 +175,7 @@ pub(super) fn names_by_drive(page: &[(StripeId, StripeRow)], placed: &[usize], d
     named
 }
 
-/// The greatest name that a chunk of a stripe could have.
+/// The greatest possible chunk name in a stripe.
 pub(super) fn last_name(stripe: StripeId) -> ChunkName {
     ChunkName { stripe, position: u8::MAX, write: WriteId::from_bytes([u8::MAX; WriteId::BYTES]) }
 }

@@ -1,5 +1,5 @@
-//! Drives by numbers. Several things are asked about the drive of each position of each stripe: it is looked for once, and what is known of
-//! drives stands in lists.
+//! Assigns dense numbers to drives, so that the scan looks up each position's drive once and keeps per-drive data in
+//! vectors.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use cairn_core::DriveId;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::DriveRow;
 
-/// The drives that the log knows, numbered in the order of their ids.
+/// The known drives, numbered in id order.
 #[derive(Debug)]
 pub(crate) struct DriveNumbers(Vec<DriveId>);
 
@@ -16,7 +16,7 @@ impl DriveNumbers {
         Self(drives.keys().copied().collect())
     }
 
-    /// Where the positions of a stripe are. A drive that the log does not know has the number behind the last.
+    /// The drive number of each position. An unknown drive gets the number after the last.
     pub fn of<'a>(&'a self, row: &'a StripeRow) -> impl Iterator<Item = usize> + 'a {
         row.positions.iter().map(move |placed| self.0.binary_search(&placed.drive).unwrap_or(self.0.len()))
     }

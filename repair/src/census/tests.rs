@@ -1,4 +1,4 @@
-//! A census of drives that hold almost what the rows name, beside a count by hand.
+//! Tests of the scan against drives whose contents differ from the rows in known ways.
 
 use std::ops::Range as Bytes;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use super::*;
 
 const DRIVES: u64 = 5;
 
-/// More than two pages, and a page that is not full.
+/// Two full pages and a partial one.
 const STRIPES: u64 = 2 * PAGE as u64 + 300;
 
-/// Names and nothing behind them; counts how often they were asked for.
+/// A drive that holds only chunk names, and counts list requests.
 #[derive(Debug)]
 struct Names {
     drive: DriveId,
@@ -99,14 +99,14 @@ fn write(counter: u64) -> WriteId {
     WriteId { session: SessionId(counter % 3), counter }
 }
 
-/// So many that all stripes are one question to each.
+/// Enough drives that one request covers all stripes.
 const MANY_DRIVES: u64 = 2 * DRIVES_FOR_A_PAGE as u64 + 1;
 
 fn world() -> (MapRows, Vec<Names>) {
     world_of(DRIVES)
 }
 
-/// Stripes of 2+1 on so many drives, and what each drive should hold.
+/// Returns 2+1 stripes on `count` drives, and drives that hold the expected chunks.
 fn world_of(count: u64) -> (MapRows, Vec<Names>) {
     let mut rows = MapRows::default();
     let mut drives: Vec<Names> = (0..count)
@@ -158,7 +158,7 @@ fn count(rows: &MapRows, drives: Vec<Names>) -> Census {
 }
 
 #[test]
-fn of_drives_that_agree_no_name_is_read() {
+fn matching_drives_are_not_listed() {
     let (rows, drives) = world();
     let stores: Vec<Arc<Names>> = drives.into_iter().map(Arc::new).collect();
     let set = Drives::new(stores.iter().map(|store| store.clone() as Arc<dyn ChunkStore>));
@@ -167,11 +167,11 @@ fn of_drives_that_agree_no_name_is_read() {
     let found = census.redundancy;
     assert_eq!((found.stripes, found.stripes_exposed, found.positions_missing), (STRIPES, 0, 0));
     assert_eq!((found.ranges_compared, found.ranges_listed), (3 * DRIVES, 0));
-    assert!(stores.iter().all(|store| store.pages.load(Ordering::Relaxed) == 0), "a hash each was enough");
+    assert!(stores.iter().all(|store| store.pages.load(Ordering::Relaxed) == 0), "digests were sufficient");
 }
 
 #[test]
-fn many_drives_are_asked_about_more_stripes_at_once() {
+fn requests_cover_more_stripes_with_many_drives() {
     let (rows, drives) = world_of(MANY_DRIVES);
     let found = count(&rows, drives).redundancy;
     assert_eq!((found.stripes, found.stripes_exposed), (STRIPES, 0));
@@ -179,14 +179,14 @@ fn many_drives_are_asked_about_more_stripes_at_once() {
 }
 
 #[test]
-fn what_differs_is_found_wherever_it_is() {
+fn missing_and_orphaned_chunks_are_found_at_any_position() {
     let seed = std::env::var("CAIRN_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(7);
     println!("CAIRN_SEED={seed} replays this");
     let random = SeededEntropy::new(seed);
     for round in 0..20 {
         let (rows, mut drives) = world_of(if round % 2 == 0 { DRIVES } else { MANY_DRIVES });
         let (mut missing, mut orphans) = (BTreeSet::new(), BTreeSet::new());
-        // The first and the last name of all are where a range may be one off.
+        // The first and last names are where an off-by-one error would show.
         for drive in &mut drives {
             for _ in 0..random.next_u64() % 4 {
                 let at = match random.next_u64() % 4 {
@@ -212,7 +212,7 @@ fn what_differs_is_found_wherever_it_is() {
             .iter()
             .flat_map(|rebuild| rebuild.missing.iter().map(|&position| (rebuild.stripe, position)))
             .collect();
-        // Stripes that lost more than they survive are counted, and there is nothing to plan for them.
+        // Unrecoverable stripes are counted but not planned.
         let lost = |stripe: &StripeId| missing.iter().filter(|(other, _)| other == stripe).count() > 1;
         let mended: BTreeSet<(StripeId, u8)> = missing.iter().filter(|(stripe, _)| !lost(stripe)).copied().collect();
         assert_eq!(found, mended, "seed {seed}");
@@ -237,7 +237,7 @@ fn chunks_of_an_unknown_session_are_reported_and_not_planned() {
 }
 
 #[test]
-fn a_drive_that_cannot_say_is_left_to_the_log() {
+fn chunks_on_unresponsive_drive_are_not_missing() {
     let (rows, mut drives) = world();
     drives[2].silent = true;
     let census = count(&rows, drives);

@@ -1,7 +1,8 @@
-//! Packing: small objects leave the metadata once they fill a stripe, whatever else is being repaired.
+//! The packing task: moves inline extents out of the metadata as soon as they fill a stripe, regardless of other repair
+//! work.
 //!
-//! It is a part of writing, so it goes as fast as it can. A pause holds it like everything else that moves data: what then comes beyond
-//! what the metadata may carry is coded by those who write.
+//! Packing is part of the write path, so it is not rate limited. Pausing repair does stop it; once the inline limit is
+//! reached, writers then erasure-code small objects themselves.
 
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::repair::RepairWishesRow;
@@ -14,7 +15,7 @@ use crate::execute::rewrite;
 use crate::jobs::JobKind;
 use crate::lease;
 
-/// Looks all the time, until told to stop.
+/// Polls for work until the daemon stops.
 pub(super) async fn pack(writer: Rewriter) {
     let Rewriter { meter, config, stop, .. } = &writer;
     let mut look = tokio::time::interval(config.rewrite_interval);
@@ -39,7 +40,7 @@ pub(super) async fn pack(writer: Rewriter) {
     }
 }
 
-/// One step, if it is this daemon's to do and repair is not paused.
+/// Packs one stripe if this daemon holds the lease and repair is not paused.
 async fn pack_a_stripe(writer: &Rewriter) -> Result<u64, RepairError> {
     let Rewriter { stripes, meter, clock, .. } = writer;
     if !lease::holds(&stripes.client)? {
@@ -59,8 +60,8 @@ async fn pack_a_stripe(writer: &Rewriter) -> Result<u64, RepairError> {
     Ok(packed.chunks)
 }
 
-/// Repeats a step, and tells what it did, until it finds nothing more to do or it is time to stop: a stop waits for one
-/// step at most.
+/// Repeats a step and reports its progress until there is nothing left to do. A stop request waits for at most one
+/// step.
 async fn while_it_helps<F: Future<Output = Result<u64, RepairError>>>(
     stop: &CancellationToken,
     mut step: impl FnMut() -> F,
@@ -82,7 +83,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_stop_is_heard_between_two_steps() {
+    async fn stop_takes_effect_between_steps() {
         let stop = CancellationToken::new();
         let mut steps = 0;
         let endless = while_it_helps(
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn steps_end_when_one_finds_nothing_or_fails() {
+    async fn repetition_ends_when_a_step_is_idle_or_fails() {
         let stop = CancellationToken::new();
         let (mut left, mut told) = (4, Vec::new());
         let step = || {

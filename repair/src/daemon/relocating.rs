@@ -1,5 +1,5 @@
-//! The part of a pass that moves what is sound: behind everything that makes data safer, and only for a while at a time, so
-//! that whatever is lost meanwhile is soon found.
+//! The phase of a pass that moves intact chunks for draining and rebalancing. It runs after all work that restores
+//! redundancy, and in limited time slices, so that new failures are detected promptly.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,18 +13,18 @@ use crate::execute::move_position::Mover;
 use crate::jobs::{Amount, JobKind};
 use crate::plan::Relocation;
 
-/// How long sound chunks are moved before everything is looked at again, at least.
+/// Minimum length of a time slice.
 const STRETCH: Duration = Duration::from_secs(30);
 
-/// How many times as long as the last census took, at least: looking should not take more than a small part of the time.
+/// A slice lasts at least this many times the duration of the last scan, which bounds the scanning overhead.
 const STRETCH_FACTOR: u32 = 10;
 
-/// For how long nothing that is found damaged ends it, at least. Where something is found all the time, as on a drive that
-/// rots, every pass would otherwise end before the first sound chunk has moved.
+/// Minimum time before new damage may end a slice. Otherwise a drive with continual corruption would end every slice
+/// before any chunk has moved.
 const UNDISTURBED: Duration = Duration::from_secs(5);
 
 impl Loop {
-    /// Moves positions that are to be elsewhere, until it is time to look again.
+    /// Executes relocations until the time slice ends.
     pub(super) async fn relocate(&self, planned: Vec<Relocation>, done: &mut Done) -> Result<(), RepairError> {
         if planned.is_empty() {
             return Ok(());
@@ -60,7 +60,7 @@ impl Loop {
                     }
                     Err(RepairError::Halted) => {}
                     Err(RepairError::NoDrive(_)) => {
-                        let why = "no other drive is free for these stripes, or has room: add one".to_owned();
+                        let why = "no other eligible drive has free space for these stripes; add one with `cairn drive add`".to_owned();
                         parts.meter.jobs().waits(job, why);
                     }
                     Err(error) => {

@@ -1,6 +1,6 @@
-//! Looks at this node's own rows for what an operator has changed, so that nobody waits for the next pass. The wish stands in
-//! the log; wherever the command was given, the daemon that leads sees it here. And looks whether drives are short of room:
-//! whoever deletes in order to write should not have to wait long.
+//! Polls the local rows for changes to drive states and repair settings, so that they take effect without waiting for
+//! the next pass, whichever node the command was sent to. Also makes garbage collection urgent when drives are low on
+//! space.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::census::drive_states;
 use crate::pace::Pace;
 use crate::room::Room;
 
-/// What a pass goes by.
+/// The operator-controlled inputs of a pass.
 #[derive(Debug, PartialEq, Eq)]
 struct Wishes {
     drives: BTreeMap<DriveId, DriveState>,
@@ -33,13 +33,13 @@ impl Wishes {
         Ok(Self { drives, repair })
     }
 
-    /// Whether a drive that takes data has no more room than writers need soon.
+    /// Whether any active drive has used up its headroom.
     fn is_short_of_room(&self, drives: &Drives) -> bool {
         Room::measure(self.drives.iter().map(|(drive, state)| (*drive, *state)), drives).is_short()
     }
 }
 
-/// Calls the daemon when something has changed, for as long as it runs. What says how fast it may go holds at once.
+/// Wakes the daemon whenever the settings change. Rate limits are applied immediately.
 pub(super) async fn watch(
     client: Client,
     drives: Arc<Drives>,
@@ -63,7 +63,7 @@ pub(super) async fn watch(
                     wake.notify_one();
                 }
             }
-            Err(error) => tracing::warn!(%error, "what repair is to do cannot be read"),
+            Err(error) => tracing::warn!(%error, "cannot read the repair settings"),
         }
     }
 }

@@ -1,12 +1,12 @@
-//! Working through a part of a plan: as much at once as may be, until all of it is done or somebody has a reason to look again.
+//! Runs the steps of a plan with bounded concurrency, until they are done or interrupted.
 
 use std::pin::pin;
 
 use futures::{Stream, StreamExt, stream};
 use tokio_util::sync::CancellationToken;
 
-/// Does the steps, `at_once` of them, and tells what came of each. When `reason` comes about it is over: no step begins any more, those
-/// that listen to `over` are given up, and the others are finished.
+/// Runs up to `concurrency` steps at a time and reports each result. When `interrupt` completes, `cancel` is cancelled:
+/// no further step starts, steps that observe the token abort, and the others finish.
 pub(super) async fn work<S, F: Future>(
     steps: Vec<S>,
     at_once: usize,
@@ -23,7 +23,7 @@ pub(super) async fn work<S, F: Future>(
     }
 }
 
-/// The next step that is done. The reason is listened for also when nothing is left to begin.
+/// Returns the next completed step. `interrupt` is polled even when all steps have started.
 async fn next<T>(
     mut under_way: impl Stream<Item = T> + Unpin,
     over: &CancellationToken,
@@ -46,19 +46,19 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn what_waits_is_given_up_when_there_is_a_reason_and_the_rest_is_not_begun() {
+    async fn interrupt_cancels_running_steps_and_starts_no_more() {
         let over = CancellationToken::new();
         let mut told = Vec::new();
         let step = |seconds| {
             let over = over.clone();
             async move { over.run_until_cancelled(sleep(Duration::from_secs(seconds))).await.map(|()| seconds) }
         };
-        // All of the first three are under way, and nothing is left to begin but the last.
+        // The fourth step starts when the first completes, before the interrupt.
         work(vec![1, 30, 20, 5], 3, &over, sleep(Duration::from_secs(3)), step, |done| told.push(done)).await;
         assert_eq!(told, [Some(1), None, None, None]);
         told.clear();
         work(vec![1, 2], 3, &over, std::future::pending(), step, |done| told.push(done)).await;
-        assert!(told.is_empty(), "it is over");
+        assert!(told.is_empty(), "already cancelled");
         let over = CancellationToken::new();
         work(vec![2, 1], 3, &over, std::future::pending(), |n| std::future::ready(Some(n)), |done| told.push(done))
             .await;

@@ -1,7 +1,7 @@
-//! Giving up manifests whose session ended before anything referred to them, so that they are retired.
+//! Abandons pending manifests whose session ended before anything referenced them, so that they are retired.
 //!
-//! There is no list of them: all heads of manifests are gone through, some at a time, from where the last look ended. Most
-//! belong to objects and stay, so looking at all of them every time would cost more the more is stored.
+//! There is no index of pending manifests, so all manifest headers are scanned, a bounded number per call. Most belong
+//! to objects, and a full scan on every call would grow with the amount stored.
 
 use std::ops::ControlFlow;
 
@@ -14,21 +14,21 @@ use cairn_state_machine::{Operation, Outcome, RowError, RowSource};
 use crate::census::scan_table;
 use crate::error::RepairError;
 
-/// How many heads one call looks at: about a millisecond, however many there are.
+/// Maximum number of headers scanned per call: about a millisecond's work.
 const LOOKED_AT_MAX: usize = 4096;
 
-/// How many pending manifests one call gives up; the next call goes on.
+/// Maximum number of manifests abandoned per call.
 const ABANDONED_MAX: usize = 64;
 
-/// A walk along all heads, again and again.
+/// A cursor that cycles through all manifest headers.
 #[derive(Debug, Default)]
 pub struct Abandoning {
-    /// The last one that was looked at; none at the beginning.
+    /// The last manifest scanned, or `None` at the start of a cycle.
     after: Option<ManifestId>,
 }
 
 impl Abandoning {
-    /// Gives up some pending manifests whose sessions have ended. Returns how many there were.
+    /// Abandons the next batch of pending manifests whose sessions have ended, and returns their number.
     pub async fn abandon(&mut self, client: &Client) -> Result<u64, RepairError> {
         let view = client.read().await?;
         let ended = self.look(&view)?;
@@ -40,10 +40,10 @@ impl Abandoning {
         Ok(outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done)).count() as u64)
     }
 
-    /// The next heads, and what is to be done about them.
+    /// Scans the next headers and returns the operations to propose.
     fn look(&mut self, rows: &impl RowSource) -> Result<Vec<Operation>, RowError> {
         let from = match self.after {
-            // The key itself was looked at; a zero behind it makes the first one that was not.
+            // Appending a zero byte gives the smallest key after the last one scanned.
             Some(after) => [&ManifestRow::key(&after)[..], &[0]].concat(),
             None => vec![Table::Manifest as u8],
         };
@@ -59,7 +59,7 @@ impl Abandoning {
             let full = looked_at == LOOKED_AT_MAX || ended.len() == ABANDONED_MAX;
             Ok(if full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
-        // Behind the last one the walk begins again.
+        // Start over after the last header.
         let full = looked_at == LOOKED_AT_MAX || ended.len() == ABANDONED_MAX;
         self.after = last.filter(|_| full);
         Ok(ended)
@@ -73,7 +73,7 @@ mod tests {
 
     use super::*;
 
-    /// The session that has ended: no row names it.
+    /// A session without a row, which means that it has ended.
     const ENDED: SessionId = SessionId(9);
 
     fn manifest(counter: u64) -> ManifestId {
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_look_is_bounded_and_the_next_one_goes_on() {
+    fn scan_is_bounded_and_resumes() {
         let (first, behind) = (LOOKED_AT_MAX as u64, LOOKED_AT_MAX as u64 + 10);
         let pending = [3, first, behind - 1];
         let rows = rows(behind, |counter| match pending.contains(&counter) {
@@ -108,12 +108,12 @@ mod tests {
             assert_eq!(found(&walk.look(&rows).unwrap()), [manifest(3)]);
             assert_eq!(walk.after, Some(manifest(first - 1)));
             assert_eq!(found(&walk.look(&rows).unwrap()), [manifest(first), manifest(behind - 1)]);
-            assert_eq!(walk.after, None, "and begins again");
+            assert_eq!(walk.after, None, "the cycle starts over");
         }
     }
 
     #[test]
-    fn many_are_given_up_some_at_a_time() {
+    fn manifests_are_abandoned_in_bounded_batches() {
         let all = ABANDONED_MAX as u64 * 2 + 5;
         let rows = rows(all, |_| ManifestState::Pending(ENDED));
         let mut walk = Abandoning::default();

@@ -1,5 +1,5 @@
-//! Collecting: the drives delete what due garbage rows name, then the rows go. In this order: a crash between the two
-//! deletes again what is gone already, which is no error.
+//! Garbage collection: deletes the chunks of garbage rows that are due, and then the rows. A crash in between only
+//! causes a harmless repeated deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -20,21 +20,22 @@ use crate::census::{damaged, drive_states, scan_table};
 use crate::error::RepairError;
 use crate::jobs::Amount;
 
-/// How many chunks are deleted before their rows go.
+/// Number of chunks deleted before their rows are removed.
 const STEP: usize = 512;
 
-/// One way through the garbage that is due, oldest first, in steps between which other things may be done.
+/// One pass over the garbage that is due, oldest first, in steps that can be interleaved with other work.
 #[derive(Debug, Default)]
 pub struct Round {
-    /// What was due when it began: it ends, however much more comes.
+    /// The bound when the round started, so that it ends even if garbage keeps arriving.
     until: Option<LogIndex>,
-    /// The last that was tried.
+    /// The last key attempted.
     behind: Option<GarbageKey>,
-    /// Drives that have failed, or took too long for their part of a step. Their garbage waits for the next round.
+    /// Drives that failed or were too slow in this round. Their garbage waits for the next one.
     stuck: BTreeSet<DriveId>,
 }
 
-/// Takes the next step of a round, and returns what went. None when nothing more is due: the next step is of a new round then.
+/// Runs the next step of a round and returns the amount deleted. Returns `None` when the round is complete; the next
+/// call starts a new one.
 pub async fn collect(
     client: &Client,
     drives: &Drives,
@@ -71,7 +72,7 @@ pub async fn collect(
     Ok(Some(gone))
 }
 
-/// What of these the drive no longer holds, after twice the patience at most.
+/// Deletes chunks from one drive and returns the keys that are gone. Takes at most twice the timeout.
 async fn delete(
     drives: &Drives,
     drive: DriveId,
@@ -79,13 +80,13 @@ async fn delete(
     keys: &[GarbageKey],
     patience: Duration,
 ) -> Vec<GarbageKey> {
-    // What lay on a lost drive is gone with it; should the drive return, the census condemns what it finds.
+    // Chunks on a lost drive count as deleted. If the drive returns, the scan condemns them as orphans.
     if state.is_none_or(|row| matches!(row.state, DriveState::Lost | DriveState::Removed)) {
         return keys.to_vec();
     }
     let mut gone = Vec::with_capacity(keys.len());
     let began = Instant::now();
-    // What died one after the other was often written so, and lies side by side.
+    // Chunks that were deleted together were often written together and are adjacent on the drive.
     let mut left = keys.to_vec();
     while began.elapsed() < patience
         && let Some((&key, later)) = left.split_first()
@@ -94,15 +95,15 @@ async fn delete(
         let deleted = match drives.get(drive) {
             Ok(store) => match tokio::time::timeout(patience, store.delete_around(key.chunk, doomed)).await {
                 Ok(deleted) => deleted,
-                // Whether it happened is found out by deleting again.
-                Err(_) => Err(ChunkError::Unavailable(drive, Arc::from("it takes too long for an answer"))),
+                // The outcome is unknown; the deletion is repeated later.
+                Err(_) => Err(ChunkError::Unavailable(drive, Arc::from("request timed out"))),
             },
             Err(error) => Err(error),
         };
         match deleted {
             Ok(others) => gone.extend(left.extract_if(.., |it| *it == key || others.contains(&it.chunk))),
             Err(error) => {
-                tracing::warn!(%drive, chunk = %key.chunk, %error, "garbage stays until the drive deletes it");
+                tracing::warn!(%drive, chunk = %key.chunk, %error, "cannot delete a garbage chunk; it will be retried");
                 break;
             }
         }
@@ -116,7 +117,7 @@ fn due(rows: &impl RowSource, round: &mut Round) -> Result<Vec<(GarbageKey, Garb
     let from = round.behind.map_or(vec![Table::Garbage as u8], |last| [&GarbageRow::key(&last)[..], &[0]].concat());
     let mut due = Vec::new();
     scan_table::<GarbageRow>(rows, Table::Garbage, &from, &mut |key, row| {
-        let garbage = GarbageKey::from_slice(&key[1..]).ok_or_else(|| damaged(key, "key of garbage"))?;
+        let garbage = GarbageKey::from_slice(&key[1..]).ok_or_else(|| damaged(key, "garbage key"))?;
         if garbage.index >= until || due.len() == STEP {
             return Ok(ControlFlow::Break(()));
         }

@@ -1,4 +1,4 @@
-//! Condemning orphans: the only way in which a chunk that no row names becomes garbage.
+//! Condemns orphans, which is the only way for an unreferenced chunk to become garbage.
 
 use cairn_metadata::Client;
 use cairn_state_machine::{Operation, Outcome};
@@ -6,10 +6,11 @@ use cairn_state_machine::{Operation, Outcome};
 use crate::error::RepairError;
 use crate::plan::Orphan;
 
-/// How many are proposed at a time.
+/// Number of orphans per proposal.
 const STEP: usize = 256;
 
-/// Proposes each orphan; how many were condemned. A refusal is no failure: what looked orphaned was a write under way.
+/// Proposes each orphan and returns how many were condemned. A rejection is not an error: the chunk belongs to a write
+/// in flight.
 pub async fn condemn(client: &Client, orphans: &[Orphan]) -> Result<u64, RepairError> {
     let mut condemned = 0;
     for step in orphans.chunks(STEP) {

@@ -1,5 +1,6 @@
-//! Moving one position of a stripe: read any k and code the lost one, or read a sound one from its own drive; write it under
-//! a new name, read it back from the device, and only then propose it. Done is what the log answered (invariant 10).
+//! Moves one position of a stripe. The chunk is decoded from any k others, or read from its own drive if intact; it is
+//! written under a new name, verified by reading it back from the device, and only then proposed. The move is complete
+//! when the log commits it (invariant 10).
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,51 +21,51 @@ use crate::plan::relocation::Leaving;
 use crate::plan::{Rebuild, Relocation};
 use crate::room::spare_bytes;
 
-/// How many drives are tried for one position.
+/// Maximum number of target drives tried per position.
 const TARGETS_MAX: usize = 4;
 
-/// Moves positions by one picture of the topology.
+/// Moves positions using one snapshot of the topology.
 #[derive(Debug)]
 pub struct Mover<'a> {
     parts: &'a RepairParts,
     stripes: &'a Stripes,
     layout: Arc<Layout>,
-    /// How long a drive that is to be left may take for its chunk before the others are read instead.
+    /// Timeout for reading a chunk from its own drive before decoding it from the others.
     patience: std::time::Duration,
-    /// Drives that failed during this plan: the next position does not try them again.
+    /// Drives that failed during this plan and are not tried again.
     failed: Mutex<BTreeSet<DriveId>>,
-    /// Cancelled when the plan is over: what waits for leave to write is planned again.
+    /// Cancelled when the plan is abandoned. Moves that are waiting for the rate limiter are then planned again.
     over: CancellationToken,
 }
 
-/// Why a position moves, which decides from where it is read and which drives may take it.
+/// Why a position moves, which determines its source and the eligible targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Need {
-    /// It cannot be read. Where the next loss would cost data, it may take room that is kept for writers.
+    /// The chunk is unreadable. If the stripe has no redundancy left, it may use the headroom reserved for clients.
     Missing(Urgency),
-    /// It can be read where it is, and should not be there. It goes only where there is room to spare.
+    /// The chunk is intact but should be on another drive. It never uses the headroom.
     Elsewhere,
 }
 
 impl<'a> Mover<'a> {
-    /// Reads the topology.
+    /// Loads the current topology.
     pub async fn new(
         parts: &'a RepairParts,
         stripes: &'a Stripes,
         patience: std::time::Duration,
     ) -> Result<Self, RepairError> {
-        // Read for its own sake: from here on this node's rows are as new as the plan's.
+        // A read barrier: afterwards the local rows are at least as new as the plan's.
         drop(parts.client.read().await?);
         let (layout, failed, over) = (stripes.topology.layout()?, Mutex::default(), CancellationToken::new());
         Ok(Self { parts, stripes, layout, patience, failed, over })
     }
 
-    /// The same, until somebody says that the plan is over.
+    /// Sets the token that cancels the plan.
     pub fn until(self, over: &CancellationToken) -> Self {
         Self { over: over.clone(), ..self }
     }
 
-    /// Rebuilds a stripe's missing positions; what came of each.
+    /// Rebuilds a stripe's missing positions and returns the result of each.
     pub async fn rebuild(&self, rebuild: Rebuild) -> Vec<Result<u64, RepairError>> {
         let urgency = if rebuild.margin() <= 0 { Urgency::WithoutMargin } else { Urgency::Usual };
         let Rebuild { stripe, row, missing } = rebuild;
@@ -72,13 +73,13 @@ impl<'a> Mover<'a> {
         self.move_positions(stripe, row, &positions, Need::Missing(urgency)).await
     }
 
-    /// Moves a stripe's positions away from drives that are to be left; what came of each.
+    /// Moves a stripe's intact positions to other drives and returns the result of each.
     pub async fn relocate(&self, relocation: Relocation) -> Vec<Result<u64, RepairError>> {
         let Relocation { stripe, row, positions, .. } = relocation;
         self.move_positions(stripe, row, &positions, Need::Elsewhere).await
     }
 
-    /// One after the other: each choice of a drive must see the one before it.
+    /// Moves positions sequentially, because each choice of target depends on the previous ones.
     async fn move_positions(
         &self,
         stripe: StripeId,
@@ -97,8 +98,8 @@ impl<'a> Mover<'a> {
         results
     }
 
-    /// Tries other drives where one does not take the chunk, or does not keep it. To wait for the next plan would not do: that one
-    /// begins with the same drive again.
+    /// Tries other targets if a drive fails the write or the verification. Leaving this to the next plan would not
+    /// help, since that would choose the same drive.
     async fn move_past_failing_drives(
         &self,
         stripe: StripeId,
@@ -109,7 +110,7 @@ impl<'a> Mover<'a> {
         for _ in 1..TARGETS_MAX {
             match self.move_position(stripe, row, leaving, need).await {
                 Err(error @ (RepairError::Drive(_) | RepairError::ReadBack(_))) => {
-                    tracing::warn!(%stripe, error = &error as &dyn std::error::Error, "a chunk is put elsewhere");
+                    tracing::warn!(%stripe, error = &error as &dyn std::error::Error, "a repair write failed; trying another drive");
                     self.parts.meter.failed(&error);
                 }
                 moved => return moved,
@@ -118,7 +119,7 @@ impl<'a> Mover<'a> {
         self.move_position(stripe, row, leaving, need).await
     }
 
-    /// Puts one position elsewhere: where it is now, and how many bytes that were.
+    /// Moves one position and returns its new location and size.
     async fn move_position(
         &self,
         stripe: StripeId,
@@ -128,13 +129,13 @@ impl<'a> Mover<'a> {
     ) -> Result<(PlacedChunk, u64), RepairError> {
         let position = leaving.position;
         let urgency = if let Need::Missing(urgency) = need { urgency } else { Urgency::Usual };
-        // Whoever has nowhere to go waits for nothing.
+        // Fail before waiting for the rate limiter if there is no target.
         self.target(stripe, row, leaving, need)?;
         let admitted = self.parts.pace.admit(u64::from(row.shape.chunk_bytes), urgency);
         self.over.run_until_cancelled(admitted).await.ok_or(RepairError::Halted)??;
         let target = self.target(stripe, row, leaving, need)?;
         let drives = &self.parts.drives;
-        // While the ticket lives, nobody takes the new chunk for an orphan: its session may still commit it.
+        // The ticket prevents the new chunk from being condemned as an orphan before it is committed.
         let ticket = self.parts.client.begin_write();
         let to = PlacedChunk { drive: target, write: ticket.id() };
         let record = self.read(stripe, row, position, to, need).await?;
@@ -165,7 +166,7 @@ impl<'a> Mover<'a> {
         }
     }
 
-    /// The position's chunk under its new name.
+    /// Produces the position's chunk under its new name.
     async fn read(
         &self,
         stripe: StripeId,
@@ -178,7 +179,7 @@ impl<'a> Mover<'a> {
         let places = StripePlaces { id: stripe, shape: row.shape, positions: positions.collect() };
         let (reader, now) = (&self.stripes.reader, self.parts.clock.wall());
         if need == Need::Elsewhere {
-            // Where the drive itself fails this decodes from the others, but it would wait for ever for one that hangs.
+            // This falls back to decoding if the drive fails, but would wait forever if it hangs.
             let itself = reader.chunk_anew(&places, position, ChunkSource::ItselfFirst, to.write, now);
             if let Ok(Ok(record)) = tokio::time::timeout(self.patience, itself).await {
                 return Ok(record);
@@ -188,8 +189,8 @@ impl<'a> Mover<'a> {
         others.map_err(|error| RepairError::Undecodable { stripe, what: error.to_string() })
     }
 
-    /// The ring's choice among drives that hold no other position of the stripe. The position's own drive may take it
-    /// again, if the log calls it active: only the chunk was damaged then.
+    /// Chooses a target by the ring, among drives that hold no other position of the stripe. The position's own drive
+    /// is eligible if it is active, since then only the chunk was damaged.
     fn target(&self, stripe: StripeId, row: &StripeRow, leaving: Leaving, need: Need) -> Result<DriveId, RepairError> {
         let Leaving { position, to } = leaving;
         let others: Vec<DriveId> =

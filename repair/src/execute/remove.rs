@@ -1,10 +1,10 @@
-//! Removing drives from the books that nothing is left on.
+//! Marks empty drives as removed.
 //!
-//! - One that was drained, once every position of it is elsewhere. Its garbage may still lie there: whoever reads by an older
-//!   view finds it for as long as the drive is plugged in, and decodes around it afterwards. While the other drives are fewer than
-//!   a stripe is wide it stays: somebody may want it back.
-//! - One that was lost, once every position was rebuilt elsewhere and no garbage is counted. Only where no node is watched: of a
-//!   node that may come back the drive may come back as well, however little it is missed, and from there no road would lead.
+//! - A draining drive is removed once all its positions have moved. It may still hold garbage: readers with older views
+//!   use that while the drive is attached, and fall back to degraded reads afterwards. It is kept while the remaining
+//!   drives are fewer than the stripe width, in case the operator wants it back.
+//! - A lost drive is removed once all its positions are rebuilt and its garbage is collected, but only on a standalone
+//!   server. In a cluster the drive may return with its node, and removal is irreversible.
 
 use cairn_metadata::Client;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState};
@@ -13,8 +13,8 @@ use cairn_state_machine::{Operation, Outcome, Row};
 use crate::census::{drive_states, standard};
 use crate::error::RepairError;
 
-/// Proposes it for every drained drive, and with `lost` for every lost one, that the ledger counts nothing on; how many were
-/// removed. The state machine judges the ledger again (invariant 6).
+/// Removes every draining drive, and if `include_lost` every lost drive, whose ledger is empty. Returns how many were
+/// removed. The state machine checks the ledger again (invariant 6).
 pub async fn remove(client: &Client, lost: bool) -> Result<u64, RepairError> {
     let view = client.read().await?;
     let mut operations = Vec::new();

@@ -1,15 +1,14 @@
-//! Re-encoding: what lives in some stripes is read, coded together as one stripe of another geometry, read back from its
-//! drives, and only then each extent's place is changed, by compare-and-set. An old stripe goes with its last living
-//! extent, by the same operations that drop any other.
+//! Re-encodes stripes. Their live extents are read, written together as one new stripe, verified by reading it back,
+//! and only then moved by compare-and-set. An old stripe is released with its last live extent, like any other.
 //!
 //! ```text
-//! stripe 1 |a|b|x|  \                                      MakeStripe 3
-//! stripe 2 |c|x|     > stripe 3 |a|b|c|, durable, read back --> MoveExtent a, b (from 1), c (from 2)   one proposal
-//!                   /                                      SettleStripe 3
+//! stripe 1 |a|b|x|  \                                          MakeStripe 3
+//! stripe 2 |c|x|     > stripe 3 |a|b|c|, durable, verified --> MoveExtent a, b (from 1), c (from 2)   one proposal
+//!                   /                                          SettleStripe 3
 //! ```
 //!
-//! What was overwritten or deleted meanwhile is refused by itself and stays dead; a crash before the proposal leaves
-//! orphans, and one after it has nothing left to repeat.
+//! The move of an extent that was overwritten or deleted in the meantime is rejected individually. A crash before the
+//! proposal leaves only orphans, and a crash after it leaves nothing to redo.
 
 use bytes::Bytes;
 use cairn_core::StripeId;
@@ -27,23 +26,23 @@ use crate::error::RepairError;
 use crate::moments::Moment;
 use crate::plan::Reshape;
 
-/// How many stripes of a batch are read at once.
+/// Number of stripes of a batch read concurrently.
 const READS_AT_ONCE: usize = 8;
 
-/// What came of a batch.
+/// The result of re-encoding a batch.
 #[derive(Debug, Default)]
 pub struct Reshaped {
-    /// Stripes whose living extents are elsewhere now.
+    /// Number of stripes whose live extents have moved.
     pub stripes: u64,
-    /// Extents that moved.
+    /// Number of extents moved.
     pub extents: u64,
-    /// Their bytes.
+    /// Their total size.
     pub bytes: u64,
-    /// What kept stripes of the batch where they are; each is planned again.
+    /// Errors that kept stripes in place. Those stripes are planned again.
     pub failures: Vec<RepairError>,
 }
 
-/// Re-encodes the stripes of a batch, together.
+/// Re-encodes a batch of stripes into one.
 pub async fn reshape(stripes: &Stripes, batch: &[Reshape]) -> Reshaped {
     let mut reshaped = Reshaped::default();
     if let Err(error) = try_reshape(stripes, batch, &mut reshaped).await {
@@ -52,7 +51,7 @@ pub async fn reshape(stripes: &Stripes, batch: &[Reshape]) -> Reshaped {
     reshaped
 }
 
-/// An extent on its way, and the stripe that it leaves.
+/// A live extent and the stripe that it was read from.
 struct Leaving {
     from: StripeId,
     extent: PendingExtent,
@@ -70,13 +69,13 @@ async fn try_reshape(stripes: &Stripes, batch: &[Reshape], reshaped: &mut Reshap
                 reshaped.stripes += 1;
                 leaving.extend(living);
             }
-            // It has died since it was planned.
+            // All its extents were deleted after it was planned.
             Ok(_) => {}
             Err(error) => reshaped.failures.push(error),
         }
     }
     drop(read);
-    // What was read is in memory now, and what is collected from here on is not missed.
+    // The data is in memory now, so garbage collection may proceed.
     drop(view);
     if leaving.is_empty() {
         return Ok(());
@@ -109,7 +108,7 @@ async fn try_reshape(stripes: &Stripes, batch: &[Reshape], reshaped: &mut Reshap
     Ok(())
 }
 
-/// Durable on its drives, and read back from each (invariant 10).
+/// Writes the new stripe durably and verifies it (invariant 10).
 async fn place(
     stripes: &Stripes,
     planned: &Reshape,
@@ -121,14 +120,14 @@ async fn place(
     Ok(placed)
 }
 
-/// Every chunk, from its drive (invariant 10).
+/// Reads every chunk back from its drive (invariant 10).
 pub(crate) async fn read_back(stripes: &Stripes, placed: &Placed) -> Result<(), RepairError> {
     Moment::StripeWritten.comes();
     try_join_all(placed.chunks().map(|(drive, chunk)| async move {
         match stripes.drives.get(drive)?.read_back(chunk).await {
             Ok(_) => Ok(()),
             Err(error) => {
-                tracing::warn!(%drive, %chunk, %error, "a new chunk does not read back");
+                tracing::warn!(%drive, %chunk, %error, "a new chunk failed read-back verification");
                 Err(RepairError::ReadBack(drive))
             }
         }
@@ -138,8 +137,7 @@ pub(crate) async fn read_back(stripes: &Stripes, placed: &Placed) -> Result<(), 
     Ok(())
 }
 
-/// What lives in a stripe, by these rows. The stripe's own table of contents names its extents; which of them live there
-/// still, the rows say.
+/// Reads a stripe's live extents: those in its table of contents that the rows still locate in it.
 async fn gather(
     stripes: &Stripes,
     rows: &(impl RowSource + Sync),
@@ -161,13 +159,13 @@ async fn gather(
         }
         if offset != entry.offset || u64::from(extent.length) != entry.length {
             let key = ExtentRow::key(&entry.extent);
-            return Err(damaged(&key, "place: its stripe's table of contents says another one").into());
+            return Err(damaged(&key, "extent location: it differs from the stripe's table of contents").into());
         }
-        // The table was read from these bytes, and its entries lie before it.
+        // Entries precede the table, which was read from the same bytes, so this should be in range.
         let range = usize::try_from(offset).ok().and_then(|from| Some(from..from.checked_add(extent.length as usize)?));
         let bytes = range.filter(|range| range.end <= data.len()).map(|range| data.slice(range));
         let Some(bytes) = bytes else {
-            return Err(undecodable(format!("its table of contents puts {:?} outside", entry.extent)));
+            return Err(undecodable(format!("its table of contents places {:?} outside the stripe", entry.extent)));
         };
         living.push(Leaving {
             from: stripe,

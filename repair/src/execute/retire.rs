@@ -1,11 +1,11 @@
-//! Taking apart what nothing refers to any more, in bounded steps: manifests page by page, uploads that were completed or
-//! aborted some parts at a time.
+//! Retires unreferenced metadata in bounded steps: manifests page by page, and completed or aborted uploads a few parts
+//! at a time.
 //!
 //! ```text
-//! rows --plan--> steps --proposed a few at a time--> what is refused is planned again, from the rows as they are then
+//! rows --plan--> steps --proposed a few at a time--> rejected steps are planned again from the current rows
 //! ```
 //!
-//! A step that two daemons propose, or that comes twice, changes nothing more: each names what it saw, or takes what comes
+//! Steps are safe to repeat, even from two daemons: each either names the page that it expects or takes whatever comes
 //! next.
 
 use std::collections::BTreeSet;
@@ -20,24 +20,25 @@ use cairn_state_machine::{Operation, Outcome, RowError, RowSource};
 use crate::census::scan_table;
 use crate::error::RepairError;
 
-/// How many steps one plan has. What has gone leaves tombstones where the next plan begins to look, so plans are not short.
+/// Maximum number of steps per plan. Plans are long because each one must first skip the tombstones of its
+/// predecessors.
 const STEPS_MAX: usize = 256;
 
-/// How many pages are proposed at a time. One of 128 large extents, each with a stripe and chunks of its own, is some
-/// milliseconds of applying, for which every writer waits: with eight of them in an entry, 64 small writers had a p99 seven
-/// times as long as at rest (`cargo bench -p cairn-metadata --bench long`). A step of an upload is proposed alone as well.
+/// Pages per proposal. Applying a page of 128 large extents blocks all writers for a few milliseconds: with eight pages
+/// per entry, the p99 latency of 64 small writers was seven times the baseline (`cargo bench -p cairn-metadata --bench
+/// long`). Upload steps are always proposed alone.
 const PAGES_AT_ONCE: usize = 1;
 
-/// How many steps of one upload a plan has: enough for any of 10,000 short parts.
+/// Steps per upload in one plan: enough for 10,000 short parts.
 const UPLOAD_STEPS: usize = 8;
 
-/// Takes apart what is retiring, at most one plan of it. Returns how many steps were taken; zero means that nothing is left.
+/// Executes one plan and returns the number of steps applied. Zero means that nothing is left.
 pub async fn retire(client: &Client) -> Result<u64, RepairError> {
     let view = client.read().await?;
     let steps = plan(&view)?;
     drop(view);
     let mut taken = 0;
-    // A page may need more than one operation. Those behind it are refused then, and wait for the next plan.
+    // A page may need several operations. The following pages are then rejected and wait for the next plan.
     let mut halted = BTreeSet::new();
     let mut steps = steps.into_iter().peekable();
     while let Some(step) = steps.next() {
@@ -64,14 +65,12 @@ pub async fn retire(client: &Client) -> Result<u64, RepairError> {
     Ok(taken)
 }
 
-/// What is being taken apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Retiring {
     Manifest(ManifestId),
     Upload(UploadId),
 }
 
-/// One operation of a retirement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     Page { manifest: ManifestId, page: u32 },
@@ -98,7 +97,8 @@ impl Step {
     }
 }
 
-/// What is to be done next, oldest names first: uploads before the manifests that their parts may leave.
+/// Plans the next steps, oldest first. Uploads come before manifests, because retiring their parts may release
+/// manifests.
 fn plan(rows: &impl RowSource) -> Result<Vec<Step>, RowError> {
     let mut steps = Vec::new();
     let flow =
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_goes_on_where_the_last_one_ended_and_has_an_end() {
+    fn plan_resumes_and_is_bounded() {
         let mut rows = MapRows::default();
         assert_eq!(plan(&rows).unwrap(), []);
         retiring(&mut rows, manifest(1), 5, 8);
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retirement_of_nothing_is_damage() {
+    fn retirement_without_manifest_is_corruption() {
         let mut rows = MapRows::default();
         put(&mut rows, &manifest(1), RetirementRow { next_page: 0 });
         assert!(matches!(plan(&rows), Err(RowError::Damaged { .. })));

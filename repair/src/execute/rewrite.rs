@@ -1,6 +1,6 @@
-//! Moving what stands in the metadata into full stripes. Small writes commit their bytes with their operations; once there
-//! are enough for a stripe they are coded, durable on their drives, read back from each, and only then each extent's place is
-//! changed, by compare-and-set: what died or was moved meanwhile is left alone.
+//! Packs inline extents into full stripes. Small writes commit their data in the metadata. Once there is enough for a
+//! stripe, it is erasure-coded, written, verified by reading it back, and only then is each extent moved by
+//! compare-and-set. Extents that were deleted or moved in the meantime are unaffected.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -22,24 +22,23 @@ use crate::jobs::Amount;
 use crate::meter::Meter;
 use crate::moments::Moment;
 
-/// As many bytes make a stripe worth its chunks, however few extents they are.
+/// This much data fills a stripe, regardless of the number of extents.
 const STRIPE_BYTES: u64 = 8 * MIB;
 
-/// How many drives a stripe is built again without, because they did not read it back.
+/// Maximum number of drives excluded from a stripe for failing verification.
 const LIARS_MAX: usize = 4;
 
-/// What stands in the metadata, where that is enough for a stripe; nothing where it waits for more.
+/// The amount of inline data if it is enough for a stripe, and zero otherwise.
 pub(crate) fn due(rows: &impl RowSource) -> Result<Amount, RowError> {
     let here = HereLedgerRow::get(rows, &())?.unwrap_or_default();
     let fills = here.extents >= STRIPE_EXTENTS_MAX as u64 || here.bytes >= STRIPE_BYTES;
     Ok(if fills { Amount { chunks: here.extents, bytes: here.bytes } } else { Amount::default() })
 }
 
-/// Packs one stripe's worth of what stands in the metadata, if there is that much; what is left waits for more. Returns the
-/// extents that were moved: none means that nothing is left to do now. Whoever calls again decides in between whether to go
-/// on, so that a stop waits for one stripe and not for all of them.
+/// Packs one stripe if there is enough inline data, and returns the amount moved. Zero means that there is nothing to
+/// do now. One stripe per call keeps shutdown prompt.
 pub async fn rewrite(stripes: &Stripes, meter: &Meter) -> Result<Amount, RepairError> {
-    // As it is here: whoever looks at an old picture finds that its extents were moved, and looks again later.
+    // A stale view is safe: the moves of extents that have changed are rejected.
     let view = stripes.client.read_stale();
     if due(&view)?.chunks == 0 {
         return Ok(Amount::default());
@@ -56,7 +55,7 @@ pub async fn rewrite(stripes: &Stripes, meter: &Meter) -> Result<Amount, RepairE
         placed.offsets().map(|(extent, offset)| Operation::MoveExtent { extent, from: None, stripe, offset }).collect();
     let outcomes = stripes.commit(&mut [placed], operations).await?;
     Moment::ExtentsMoved.comes();
-    // None at all where everything was moved or deleted by others; this node will hear of it.
+    // This is zero if all extents were moved or deleted concurrently. The local rows will catch up.
     let mut moved = Amount::default();
     for (extent, _) in pending.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == Outcome::Done) {
         moved.add(Amount { chunks: 1, bytes: extent.data.len() as u64 });
@@ -64,8 +63,8 @@ pub async fn rewrite(stripes: &Stripes, meter: &Meter) -> Result<Amount, RepairE
     Ok(moved)
 }
 
-/// Durable on its drives, and read back from each (invariant 10). A drive that does not read it back gets nothing to keep: the stripe is
-/// built again without it. To wait and begin anew would not do, since the ring chooses the same drive again.
+/// Writes the stripe durably and verifies it (invariant 10). If a drive fails verification, the stripe is rebuilt
+/// without it; retrying later would not help, since the ring would choose the same drive.
 async fn place(
     stripes: &Stripes,
     meter: &Meter,
@@ -86,7 +85,7 @@ async fn place(
     }
 }
 
-/// The next stripe's worth, all of one profile.
+/// Collects the extents for the next stripe, all with the same profile.
 fn gather(rows: &impl RowSource) -> Result<(ProfileId, Vec<PendingExtent>), RowError> {
     let (mut pending, mut bytes): (Vec<PendingExtent>, u64) = (Vec::new(), 0);
     let mut profile: Option<ProfileId> = None;
@@ -105,16 +104,16 @@ fn gather(rows: &impl RowSource) -> Result<(ProfileId, Vec<PendingExtent>), RowE
     Ok((profile.unwrap_or(ProfileId::STANDARD), pending))
 }
 
-/// The bytes of an extent that stands here, and its profile. No block checksum covers them, so their own hash is what makes
-/// them believed (invariant 2): damage must not be coded into a stripe that says it is sound.
+/// Returns an inline extent's data and profile. No block checksum covers it, so its hash is verified here (invariant
+/// 2); otherwise corrupt data would get valid checksums in the new stripe.
 pub(crate) fn bytes_of(rows: &impl RowSource, id: ExtentId) -> Result<(Bytes, ProfileId), RowError> {
     let key = ExtentRow::key(&id);
     let row = ExtentRow::get(rows, &id)?.ok_or_else(|| RowError::missing::<ExtentRow>(&key))?;
     let ExtentPlace::Here { bytes, hash } = row.place else {
-        return Err(damaged(&key, "an extent in a stripe, said to stand here"));
+        return Err(damaged(&key, "inline index entry: its extent is in a stripe"));
     };
     if bytes.len() != row.length as usize || *blake3::hash(&bytes).as_bytes() != hash {
-        return Err(damaged(&key, "its bytes do not match their hash"));
+        return Err(damaged(&key, "inline extent: its bytes do not match their hash"));
     }
     Ok((Bytes::from(Vec::from(bytes)), row.profile))
 }

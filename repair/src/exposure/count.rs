@@ -1,8 +1,8 @@
-//! How many objects and bytes are how safe, in each bucket and in all. Counted behind each census that finds something away;
-//! otherwise all are as safe as promised, and how many those are the ledger knows.
+//! Counts objects and bytes by health, per bucket and in total. The count runs after each scan that finds something
+//! unavailable; otherwise everything is intact and the ledger has the totals.
 //!
-//! The count is of one index. It reads in steps of some milliseconds with as long a rest behind each, and a view that is held for
-//! long keeps garbage from being collected, so a count rests for several times as long as it took.
+//! A count uses a single view. It works in steps of a few milliseconds with equal pauses between them. A long-held view
+//! blocks garbage collection, so after each count the task pauses for several times its duration.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -19,41 +19,41 @@ use super::{Away, Standing};
 use crate::error::RepairError;
 use crate::meter::Meter;
 
-/// How many rows a step looks up: a few milliseconds.
+/// Row lookups per step: a few milliseconds.
 const STEP_LOOKUPS: usize = 512;
 
-/// The longest rest behind a step: what a step takes on a machine that is busy says little.
+/// Maximum pause after a step. On a busy machine, a step's duration overstates its cost.
 const STEP_REST_MAX: Duration = Duration::from_millis(50);
 
-/// How many times as long as the last count took it waits at least before the next one.
+/// The pause between counts, as a multiple of the last count's duration.
 const REST_FACTOR: u32 = 4;
 
-/// Some versions.
+/// Totals for a set of object versions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Count {
-    /// Keys whose newest version is one of them, and an object.
+    /// Current versions that are objects.
     pub objects: u64,
-    /// Versions of all kinds.
+    /// All versions, including delete markers.
     pub versions: u64,
-    /// Their sizes.
+    /// Their total size.
     pub bytes: u64,
 }
 
-/// Versions by how safe they are.
+/// Versions grouped by health.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tally {
-    /// As safe as promised.
+    /// With full redundancy.
     pub whole: Count,
-    /// Less safe: by the further losses that they survive.
+    /// Degraded, by the number of further losses tolerated.
     pub by_margin: BTreeMap<u8, Count>,
-    /// Not to be read before drives answer again.
+    /// Unreadable until drives respond again.
     pub unreachable: Count,
-    /// Not to be read any more.
+    /// Unrecoverable.
     pub lost: Count,
 }
 
 impl Tally {
-    /// Counts one more.
+    /// Counts one version.
     pub fn add(&mut self, seen: &Seen<'_>) {
         let count = match seen.standing {
             Standing::Whole => &mut self.whole,
@@ -66,28 +66,28 @@ impl Tally {
         count.bytes += seen.bytes;
     }
 
-    /// Whether any is less safe than promised.
+    /// Whether any version lacks full redundancy.
     pub fn is_exposed(&self) -> bool {
         !self.by_margin.is_empty() || self.unreachable.versions + self.lost.versions > 0
     }
 }
 
-/// All versions at one index, by how safe they are.
+/// The health of all versions at one log index.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Exposure {
-    /// The index.
+    /// The log index.
     pub as_of_index: LogIndex,
-    /// When it was finished.
+    /// When the count finished.
     pub as_of: WallTime,
-    /// Whether more is exposed than was found, because too much was away to be remembered one by one.
+    /// Whether the degraded counts are lower bounds, because too many chunks were missing to record them all.
     pub at_least: bool,
-    /// In all.
+    /// The totals over all buckets.
     pub total: Tally,
-    /// In each bucket that has any version.
+    /// The totals of each non-empty bucket.
     pub buckets: BTreeMap<BucketId, Tally>,
 }
 
-/// Counts behind each census that found something away, until told to stop.
+/// Runs a count after each scan that finds something unavailable, until the daemon stops.
 pub(crate) async fn keep_counting(client: Client, meter: Meter, clock: Arc<dyn Clock>, stop: CancellationToken) {
     let mut away = meter.follow_away();
     loop {
@@ -105,8 +105,8 @@ pub(crate) async fn keep_counting(client: Client, meter: Meter, clock: Arc<dyn C
             Ok(Some(exposure)) => meter.exposed(exposure),
             Ok(None) => return,
             Err(error) => {
-                // The next census says again what is away.
-                tracing::warn!(error = &error as &dyn std::error::Error, "exposed objects could not be counted");
+                // The next scan triggers another count.
+                tracing::warn!(error = &error as &dyn std::error::Error, "cannot count degraded objects");
                 meter.failed(&error);
             }
         }
@@ -119,7 +119,7 @@ pub(crate) async fn keep_counting(client: Client, meter: Meter, clock: Arc<dyn C
     }
 }
 
-/// One count; none when it is time to stop.
+/// Runs one count. Returns `None` if the daemon is stopping.
 async fn count(
     client: &Client,
     away: &Away,

@@ -1,4 +1,4 @@
-//! What stripes survive in nodes and in zones: a node that is lost takes all of its drives with it.
+//! Computes how many node and zone failures the stripes tolerate. A failed node loses all of its drives.
 
 use std::collections::BTreeMap;
 
@@ -7,22 +7,21 @@ use cairn_state_machine::row::{Row, Table};
 use cairn_state_machine::rows::topology::{DriveRow, NodeRow};
 use cairn_state_machine::{RowError, RowSource};
 
-/// Where each drive is, and the least that a stripe was found to survive.
+/// The failure domains of each drive, and the lowest tolerance seen so far.
 #[derive(Debug, Default)]
 pub struct Domains {
-    /// The node and the zone of each drive, all by numbers. Drives are numbered in the order of their ids, and the last place is for those
-    /// that the log does not know.
+    /// The node and zone number of each drive, indexed by drive number. The last slot is for unknown drives.
     places: Vec<[u32; 2]>,
     /// Whether there is more than one zone.
     zoned: bool,
-    /// Chunks of the stripe that is looked at, by node or by zone.
+    /// Scratch space: the current stripe's chunks per domain.
     counts: Vec<(u32, u8)>,
     nodes: Option<u8>,
     zones: Option<u8>,
 }
 
 impl Domains {
-    /// Of these drives.
+    /// Loads the failure domains of these drives.
     pub fn new(rows: &impl RowSource, drives: &BTreeMap<DriveId, DriveRow>) -> Result<Self, RowError> {
         let mut zones: BTreeMap<NodeId, String> = BTreeMap::new();
         NodeRow::scan(rows, &[Table::Node as u8], |node, row| {
@@ -42,7 +41,7 @@ impl Domains {
         Ok(Self { places, zoned: numbers.len() > 1, ..Self::default() })
     }
 
-    /// Looks at a stripe of which any k chunks do, whose positions are on these drives, and some of them cannot be read.
+    /// Accounts for a stripe that needs any `k` chunks and has its positions on `drives`.
     pub fn look(&mut self, k: usize, drives: &[usize], away: impl Fn(u8) -> bool) {
         for level in 0..=usize::from(self.zoned) {
             self.counts.clear();
@@ -59,18 +58,18 @@ impl Domains {
         }
     }
 
-    /// How many nodes any stripe survives the loss of, whichever they are; none where there is no stripe.
+    /// The number of node failures that every stripe tolerates. `None` if there are no stripes.
     pub fn nodes(&self) -> Option<u8> {
         self.nodes
     }
 
-    /// The same in zones; none where there is only one.
+    /// The number of zone failures that every stripe tolerates. `None` if there is only one zone.
     pub fn zones(&self) -> Option<u8> {
         self.zones
     }
 }
 
-/// How many domains may go, the worst of them first, until fewer than k chunks are left.
+/// How many domains can fail, largest first, with at least k chunks remaining.
 fn survived(counts: &mut [(u32, u8)], k: usize) -> u8 {
     counts.sort_unstable_by_key(|&(_, chunks)| core::cmp::Reverse(chunks));
     let mut left: usize = counts.iter().map(|&(_, chunks)| usize::from(chunks)).sum();
@@ -96,7 +95,7 @@ mod tests {
     use crate::census::numbers::DriveNumbers;
 
     #[test]
-    fn the_worst_domains_go_first() {
+    fn tolerance_assumes_largest_domains_fail_first() {
         for (chunks, k, expected) in
             [(vec![1; 6], 4, 2), (vec![6], 4, 0), (vec![2, 2, 2], 4, 1), (vec![3, 1, 1, 1], 3, 1), (vec![], 2, 0)]
         {
@@ -106,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_safe_stripe_decides() {
+    fn least_tolerant_stripe_determines_the_result() {
         let mut rows = MapRows::default();
         let mut drives = BTreeMap::new();
         for (node, zone) in [(1, "a"), (2, "a"), (3, "b"), (4, "b")] {
@@ -134,7 +133,7 @@ mod tests {
         domains.look(2, &spread, |_| false);
         assert_eq!((domains.nodes(), domains.zones()), (Some(2), Some(1)));
         domains.look(2, &spread, |position| position == 0);
-        assert_eq!((domains.nodes(), domains.zones()), (Some(1), Some(0)), "b may not go any more");
+        assert_eq!((domains.nodes(), domains.zones()), (Some(1), Some(0)), "zone b can no longer fail");
         domains.look(2, &on([1, 11, 3, 13]), |_| false);
         assert_eq!((domains.nodes(), domains.zones()), (Some(1), Some(0)));
     }

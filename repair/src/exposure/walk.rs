@@ -1,8 +1,7 @@
-//! Every version there is, one after the other, and how safe each is: in steps that are bounded by what they look up, whatever
-//! the length of an object.
+//! Walks all object versions and determines the health of each, in steps with a bounded number of lookups.
 //!
-//! A step ends anywhere, in the midst of a long object too, and a [`Walk`] can be written down and gone on with: by whoever
-//! pages through a listing, over newer rows then.
+//! A step can end anywhere, even inside a large object. A [`VersionWalk`] can be serialized as a continuation token and
+//! resumed later on newer rows.
 
 use core::fmt;
 use core::ops::ControlFlow;
@@ -19,55 +18,55 @@ use cairn_state_machine::{RowError, RowSource};
 
 use super::{Away, Standing};
 
-/// How many places of a long object are looked up at a time.
+/// Number of extents of a large object located at a time.
 const PLACES: usize = 256;
 
-/// How many stripes are remembered. Objects that were written together lie in one, and are seldom far apart.
+/// Capacity of the stripe cache. Objects that share a stripe usually have nearby keys.
 const STRIPES_MAX: usize = 16 * 1024;
 
-/// A version that the walk has come to.
+/// A version visited by the walk.
 #[derive(Debug)]
 pub struct Seen<'a> {
     /// Its bucket.
     pub bucket: BucketId,
     /// Its key.
     pub key: &'a ObjectKey,
-    /// What it is. A delete marker has no bytes to lose, and is whole.
+    /// Its row. A delete marker has no data and is always intact.
     pub version: &'a ObjectRow,
-    /// How many bytes it has.
+    /// Its size.
     pub bytes: u64,
-    /// Whether it is the newest of its key.
+    /// Whether it is the current version of its key.
     pub newest: bool,
-    /// How safe it is.
+    /// Its health.
     pub standing: Standing,
 }
 
-/// A long object of which a part was looked at.
+/// Progress within a large object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Begun {
     at: u64,
     standing: Standing,
 }
 
-/// A walk under way.
+/// The state of a walk.
 #[derive(Debug, Clone)]
 pub struct Walk {
-    /// Versions of this bucket alone.
+    /// Restricts the walk to one bucket.
     bucket: Option<BucketId>,
-    /// The key of the row that comes next, or the least one that could.
+    /// The lower bound of the next row's key.
     next: Vec<u8>,
     begun: Option<Begun>,
-    /// Stripes that were judged. Of one index and one picture of what is away; a walk that is gone on with begins without.
+    /// A cache of stripe health, valid for one view and one scan. A walk resumed from a token starts with it empty.
     stripes: HashMap<StripeId, Standing>,
 }
 
 impl Walk {
-    /// Over everything, or over one bucket.
+    /// Starts a walk over one bucket, or over all.
     pub fn over(bucket: Option<BucketId>) -> Self {
         Self { bucket, next: prefix(Table::Object, bucket), begun: None, stripes: HashMap::new() }
     }
 
-    /// Goes on until so many rows were looked up, or the visitor breaks. `true` when there is nothing behind.
+    /// Continues until `lookups_max` rows were read or the visitor breaks. Returns `true` at the end.
     pub fn step(
         &mut self,
         rows: &impl RowSource,
@@ -84,7 +83,7 @@ impl Walk {
             let (mut failure, mut stopped) = (None, None);
             rows.scan(&from, end.as_deref(), &mut |key, value| {
                 if key != &from[..] {
-                    // What was begun has gone since.
+                    // The partly visited object has been deleted.
                     self.begun = None;
                 }
                 if left == 0 {
@@ -153,7 +152,7 @@ impl Walk {
         Ok(if visit(seen).is_break() { Went::Aside } else { Went::On })
     }
 
-    /// A version that names its extents itself: at most eight.
+    /// The health of a version that lists its extents directly, of which there are at most eight.
     fn short(
         &mut self,
         rows: &impl RowSource,
@@ -166,14 +165,14 @@ impl Walk {
             *left = left.saturating_sub(1);
             let extent = ExtentRow::get(rows, &range.extent)?;
             let extent = extent.ok_or_else(|| RowError::missing::<ExtentRow>(&ExtentRow::key(&range.extent)))?;
-            // What stands in the metadata is as safe as the metadata.
+            // Inline extents are as durable as the metadata.
             let ExtentPlace::Stripe { stripe, .. } = extent.place else { continue };
             standing = standing.worse(self.stripe(rows, away, stripe)?);
         }
         Ok(standing)
     }
 
-    /// A long one, from where the step before has stopped. None when this one has to stop, too.
+    /// The health of a version with a manifest, resuming from the previous step. Returns `None` if the lookups run out.
     fn long(
         &mut self,
         rows: &impl RowSource,
@@ -183,12 +182,12 @@ impl Walk {
         left: &mut usize,
     ) -> Result<Option<Standing>, RowError> {
         let Begun { mut at, mut standing } = self.begun.take().unwrap_or(Begun { at: 0, standing: Standing::Whole });
-        // Nothing is worse than lost, so the rest need not be looked at.
+        // Nothing is worse than lost, so the rest can be skipped.
         while at < bytes && standing != Standing::Lost {
             let places = query::locate(rows, content, at..bytes, PLACES)?;
             *left = left.saturating_sub(places.len());
             let Some(last) = places.last() else {
-                return Err(RowError::Damaged { key: format!("{content:?}"), what: format!("nothing at byte {at}") });
+                return Err(RowError::Damaged { key: format!("{content:?}"), what: format!("no extent at byte {at}") });
             };
             at = last.object_offset + u64::from(last.length);
             for place in &places {
@@ -196,7 +195,7 @@ impl Walk {
                     standing = standing.worse(away.standing(*id, row));
                 }
             }
-            // Behind a look, so that the shortest step goes on, too.
+            // Check after the lookup, so that even the smallest step makes progress.
             if *left == 0 && at < bytes && standing != Standing::Lost {
                 self.begun = Some(Begun { at, standing });
                 return Ok(None);
@@ -220,12 +219,12 @@ impl Walk {
     }
 }
 
-/// How a version was left behind.
+/// How the visit of a version ended.
 enum Went {
     On,
-    /// The visitor has had enough.
+    /// The visitor asked to stop.
     Aside,
-    /// In the midst of it.
+    /// The lookups ran out inside the version.
     Short,
 }
 
@@ -237,7 +236,7 @@ fn prefix(table: Table, bucket: Option<BucketId>) -> Vec<u8> {
     prefix
 }
 
-/// Where a walk stands, in letters that an address takes: `bucket.key.at.standing`, all but the last in hexadecimal.
+/// Formats a URL-safe continuation token: `bucket.key.offset.health`, with the first three in hexadecimal.
 impl fmt::Display for Walk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(bucket) = self.bucket {
@@ -256,9 +255,9 @@ impl fmt::Display for Walk {
     }
 }
 
-/// That is no place of a walk.
+/// A continuation token cannot be parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not a place at which a walk has stopped")]
+#[error("invalid continuation token")]
 pub struct NoPlace;
 
 impl FromStr for Walk {

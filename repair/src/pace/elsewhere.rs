@@ -1,5 +1,5 @@
-//! The other nodes: the daemon that repairs for all asks them once a second what their clients have waited, and is told by them what
-//! they have found damaged.
+//! The repair daemon's interface to other nodes. The leader polls their client latencies once a second, and they report
+//! damage to it.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -15,19 +15,19 @@ use crate::damage::{Found, Position};
 use crate::lease::Leadership;
 use crate::meter::Meter;
 
-/// The way to the other nodes.
+/// RPCs to the repair daemons of other nodes.
 pub trait Elsewhere: Send + Sync + Debug {
-    /// What their clients have waited since they were asked last, all together. Whoever does not answer within a second is left out.
+    /// The combined recent client latencies of all other nodes. Nodes that do not respond within a second are omitted.
     fn waits(&self) -> BoxFuture<'_, Waits>;
 
-    /// Tells the daemon that acts for all what is damaged. Whether it has taken note: where it has not, it is told again.
+    /// Reports damage to the repair leader. Returns whether it was recorded; if not, the caller retries.
     fn tell<'a>(&'a self, leader: NodeId, damaged: &'a [(Position, Found)]) -> BoxFuture<'a, bool>;
 
-    /// Whether a node answers when it is asked from here. Where it does not, nothing is known of its drives.
+    /// Whether a node is reachable from this one. If not, nothing can be concluded about its drives.
     fn reaches(&self, node: NodeId) -> BoxFuture<'_, bool>;
 }
 
-/// Listens for as long as the daemon runs, while it is the one that acts.
+/// Polls remote client latencies while this daemon is the leader.
 pub(crate) async fn listen(others: Arc<dyn Elsewhere>, pace: Arc<Pace>, meter: Meter, stop: CancellationToken) {
     let mut ask = tokio::time::interval(LOOK_EVERY);
     ask.set_missed_tick_behavior(MissedTickBehavior::Delay);

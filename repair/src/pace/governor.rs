@@ -1,82 +1,82 @@
-//! How much repair gives way to clients, decided once a second from how long these have waited. Pure.
+//! The adaptive throttle: adjusts the repair rate once a second based on client latency. Pure.
 //!
 //! ```text
-//! nothing moves                      -> what clients wait is what is usual
-//! something moves, clients wait long -> slower, by a third of what was moved, and by more the longer they wait
-//! something moves, clients do not    -> faster, by an eighth
-//! nobody is there                    -> twice as fast
+//! repair is idle                  -> the client latency becomes the baseline
+//! repair runs, latency is high    -> reduce the rate by at least a third, more for higher latency
+//! repair runs, latency is normal  -> raise the rate by an eighth
+//! there are no clients            -> double the rate
 //! ```
 //!
-//! What begins to move beside clients, or moves when they come, goes gently at first, and half as fast again each second until they wait. Small steps: the
-//! seconds in which it goes too fast are what the slowest of a hundred answers wait in.
+//! When repair starts beside clients, or clients arrive during repair, it uses slow start: a low rate that grows by
+//! half each second until latency rises. The steps are small because the seconds in which repair overshoots determine
+//! the clients' p99 latency.
 //!
-//! What is usual changes with what clients do. So while data moves for long, nothing moves in one second of thirty, and what clients
-//! wait in that second is compared with from then on. Where clients of other nodes count these are two seconds, of which the second one
-//! counts: what is heard from elsewhere is of the one before, in which data still moved.
+//! The baseline depends on the workload, so a long repair pauses for one second in thirty to measure it again. With
+//! remote clients the pause is two seconds and only the second one counts, because their reports lag by a second.
 
 use std::time::Duration;
 
 use cairn_core::latency::Quantiles;
 
-/// As good as no bound.
+/// Effectively no limit.
 const UNBOUNDED: u64 = 1 << 40;
 
-/// However busy clients are, so much is moved in a second: a job that never ends helps nobody.
+/// The minimum rate however busy clients are, so that every job finishes.
 pub const FLOOR: u64 = 2 << 20;
 
-/// Of what survives no further loss, so much.
+/// The minimum rate for stripes with no redundancy left.
 pub const FLOOR_WITHOUT_MARGIN: u64 = 64 << 20;
 
-/// Fewer answers in a second say nothing.
+/// Samples with fewer requests are ignored.
 pub const ANSWERS_MIN: u64 = 10;
 
-/// So much moves in the first second beside clients. At full speed they would wait longer in that one than in all that follow.
+/// The initial rate of slow start. Starting at full speed would make the first second the worst for clients.
 const GENTLE: u64 = 16 << 20;
 
-/// Clients may wait so many hundredths of what is usual before they are given way to.
+/// Reduce the rate when latency reaches this percentage of the baseline.
 const SLOWER_FROM: u128 = 130;
 
-/// What is aimed at when they waited longer. At once by a third of what was moved at least, and by three quarters at most.
+/// The percentage that a reduction aims for. One reduction is between a third and three quarters of the bytes moved.
 const BEARABLE: u128 = 115;
 
-/// And up to so many it goes faster.
+/// Raise the rate while latency is below this percentage.
 const FASTER_UNTIL: u128 = 110;
 
-/// A wait as short as this is nobody's concern, whatever is usual.
+/// Lower bound on the baseline. Latencies this short are always acceptable.
 const SHORT: Duration = Duration::from_micros(1500);
 
-/// After so many seconds in which something moved comes one in which nothing does.
+/// Seconds of repair between pauses to measure the baseline.
 const BREATH_EVERY: u32 = 30;
 
-/// What one second was like.
+/// The measurements of one sampling interval.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Second {
-    /// What clients waited for reads.
+    /// Client read latency.
     pub reads: Quantiles,
-    /// What they waited for writes.
+    /// Client write latency.
     pub writes: Quantiles,
-    /// Bytes that repair has moved.
+    /// Bytes moved by repair.
     pub moved: u64,
-    /// Whether clients of other nodes are among them, whose waits are told a second late.
+    /// Whether the sample includes remote clients, whose reports lag by a second.
     pub late: bool,
 }
 
-/// The decision.
+/// The state of the adaptive throttle.
 #[derive(Debug, Clone)]
 pub struct Governor {
     rate: u64,
-    /// Whether no client has waited yet for what moves.
+    /// Whether latency has not yet risen since slow start began.
     gentle: bool,
-    /// Whether there were no clients lately.
+    /// Whether the last sample had no clients.
     nobody: bool,
-    /// What clients waited when nothing moved: reads, writes.
+    /// Read and write latency while repair was idle.
     usual: [Option<Duration>; 2],
-    /// Seconds since nothing moved.
+    /// Seconds since repair was last idle.
     busy: u32,
     breathes: bool,
-    /// Whether a second of this breath has gone by.
+    /// Whether the first second of the current pause has passed.
     still: bool,
-    /// How much longer than usual clients waited last, in hundredths.
+    /// The last latency as a percentage of the baseline.
     slowness: Option<u64>,
 }
 
@@ -96,22 +96,22 @@ impl Default for Governor {
 }
 
 impl Governor {
-    /// How many bytes may be moved in the next second; none for as many as one can.
+    /// The limit for the next second, if any.
     pub fn bytes_per_second(&self) -> Option<u64> {
         if self.breathes { Some(0) } else { Some(self.rate).filter(|&rate| rate < UNBOUNDED) }
     }
 
-    /// How much longer than usual clients wait while data moves, in hundredths; none where that is not known.
+    /// Client latency during repair as a percentage of the baseline, if known.
     pub fn slowness(&self) -> Option<u64> {
         self.slowness
     }
 
-    /// Whether there were no clients lately. Those who come then are not to wait until a second has gone by.
+    /// Whether there were no clients recently. If so, the caller should sample as soon as some arrive.
     pub fn nobody(&self) -> bool {
         self.nobody
     }
 
-    /// A second has gone by, or less where nobody was there.
+    /// Updates the rate from a sample of one second, or less if clients have just arrived.
     pub fn look(&mut self, second: Second) {
         let waits = [second.reads, second.writes].map(|found| (found.count >= ANSWERS_MIN).then_some(found.p95));
         let came = std::mem::replace(&mut self.nobody, waits == [None; 2]) && !self.nobody;
@@ -122,7 +122,7 @@ impl Governor {
             }
             for (usual, wait) in self.usual.iter_mut().zip(waits) {
                 let Some(wait) = wait else { continue };
-                // The first second behind a long job counts whole: what clients do may have changed since.
+                // After a pause, replace the baseline instead of averaging: the workload may have changed.
                 *usual = Some(if self.breathes { wait } else { usual.map_or(wait, |usual| (usual * 3 + wait) / 4) });
             }
             if self.nobody {
@@ -133,7 +133,7 @@ impl Governor {
             (self.busy, self.breathes, self.still) = (0, false, false);
             return;
         }
-        // What was begun before the breath may have ended in it.
+        // Work admitted before a pause may finish during it.
         (self.breathes, self.still) = (false, false);
         self.busy += 1;
         let of = |(usual, wait): (&Option<Duration>, Option<Duration>)| {
@@ -160,7 +160,7 @@ impl Governor {
             None => self.rate,
         }
         .min(UNBOUNDED);
-        // Clients are there, and what is usual for them is not known, or was long ago.
+        // Pause if there are clients and their baseline is unknown or old.
         let unknown = !self.nobody && slowness.is_none();
         self.breathes = unknown || (slowness.is_some() && self.busy >= BREATH_EVERY);
     }
@@ -183,7 +183,8 @@ mod tests {
         Second { reads: waits(wait), moved, ..Second::default() }
     }
 
-    /// Clients whose waits grow with what is moved: so many microseconds, and one more for each so many bytes.
+    /// Simulates clients whose latency is `baseline` microseconds plus one per `bytes_per_micro` moved. Returns the
+    /// rates.
     fn settle(governor: &mut Governor, usual: u64, bytes_per_micro: u64, disk: u64, seconds: u32) -> Vec<u64> {
         let mut rates = Vec::new();
         for _ in 0..seconds {
@@ -195,41 +196,41 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_given_way_to_until_they_wait_little_longer_than_usual() {
+    fn rate_converges_to_acceptable_latency() {
         let mut governor = Governor::default();
         governor.look(second(4000, 0));
-        // 400 MiB/s make clients wait 50 ms, 20 MiB/s some 6.5 ms.
+        // 400 MiB/s gives a latency of 50 ms, and 20 MiB/s about 6.5 ms.
         let rates = settle(&mut governor, 4000, 8 << 10, 400 << 20, 120);
         let late: Vec<u64> = rates[60..].iter().copied().filter(|&rate| rate > 0).collect();
         let wait = |rate: u64| 4000 + rate / (8 << 10);
         assert!(late.iter().all(|&rate| wait(rate) <= 2 * 4000), "{late:?}");
         assert!(late.iter().all(|&rate| rate >= FLOOR), "{late:?}");
-        assert!(rates[60..].iter().filter(|&&rate| rate == 0).count() <= 3, "a second of thirty: {rates:?}");
+        assert!(rates[60..].iter().filter(|&&rate| rate == 0).count() <= 3, "one pause in thirty seconds: {rates:?}");
     }
 
     #[test]
-    fn what_begins_beside_clients_begins_gently_and_grows_until_they_wait() {
+    fn slow_start_grows_until_latency_rises() {
         let mut governor = Governor::default();
         governor.look(second(4000, 0));
-        // 54 MiB/s make clients wait an eighth longer.
+        // 54 MiB/s raises the latency by an eighth.
         let rates = settle(&mut governor, 4000, 100 << 10, 400 << 20, 10);
         assert_eq!(rates[..4], [GENTLE, GENTLE / 2 * 3, GENTLE / 4 * 9, GENTLE / 8 * 27]);
-        assert_eq!(rates[4..], [GENTLE / 8 * 27; 6], "and no further");
+        assert_eq!(rates[4..], [GENTLE / 8 * 27; 6], "the rate then holds");
     }
 
     #[test]
-    fn clients_who_come_to_what_moves_are_met_gently() {
+    fn arriving_clients_trigger_slow_start() {
         let mut governor = Governor::default();
         governor.look(second(4000, 0));
         governor.look(Second::default());
         assert!(governor.nobody() && governor.bytes_per_second().is_none());
         governor.look(Second { moved: 400 << 20, ..Second::default() });
         governor.look(second(90_000, 40 << 20));
-        assert_eq!(governor.bytes_per_second(), Some(GENTLE), "whatever they waited before they were seen");
+        assert_eq!(governor.bytes_per_second(), Some(GENTLE), "regardless of their latency before they were detected");
     }
 
     #[test]
-    fn the_longer_clients_wait_the_more_is_taken_back() {
+    fn higher_latency_reduces_the_rate_more() {
         let left = |wait| {
             let mut governor = Governor::default();
             governor.look(second(4000, 0));
@@ -240,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn where_nobody_waits_it_goes_as_fast_as_it_can() {
+    fn rate_is_unlimited_without_clients() {
         let mut governor = Governor::default();
         governor.look(second(4000, 0));
         settle(&mut governor, 4000, 1 << 10, 400 << 20, 20);
@@ -251,10 +252,10 @@ mod tests {
     }
 
     #[test]
-    fn clients_that_come_while_data_moves_are_looked_at_without_it() {
+    fn repair_pauses_to_measure_unknown_baseline() {
         let mut governor = Governor::default();
         governor.look(second(9000, 50 << 20));
-        assert_eq!(governor.bytes_per_second(), Some(0), "what is usual is not known yet");
+        assert_eq!(governor.bytes_per_second(), Some(0), "the baseline is not known yet");
         governor.look(second(3000, 0));
         governor.look(second(9000, 50 << 20));
         assert_eq!(governor.slowness(), Some(300));
@@ -262,19 +263,19 @@ mod tests {
     }
 
     #[test]
-    fn what_others_say_first_of_a_second_without_movement_is_of_the_one_before() {
+    fn baseline_ignores_first_lagging_remote_sample() {
         let mut governor = Governor::default();
         let told = |wait, moved| Second { late: true, ..second(wait, moved) };
         governor.look(told(9000, 50 << 20));
         governor.look(told(9000, 0));
-        assert_eq!(governor.bytes_per_second(), Some(0), "that is what they waited while data moved");
+        assert_eq!(governor.bytes_per_second(), Some(0), "this latency is from while data was moving");
         governor.look(told(3000, 0));
         governor.look(told(9000, 50 << 20));
         assert_eq!(governor.slowness(), Some(300));
     }
 
     #[test]
-    fn no_wait_is_so_long_that_nothing_moves() {
+    fn rate_never_falls_below_floor() {
         let mut governor = Governor::default();
         governor.look(second(4000, 0));
         for _ in 0..25 {

@@ -1,38 +1,38 @@
-//! Positions that are sound and are to be elsewhere: those on drives that are drained, and those that the ring would put elsewhere.
+//! Planned moves of intact chunks, for draining and rebalancing.
 
 use cairn_core::{DriveId, StripeId};
 use cairn_state_machine::rows::stripe::StripeRow;
 
 use crate::jobs::JobKind;
 
-/// The most stripes in one plan. They wait behind everything that is exposed, so a plan of them is soon out of date.
+/// Maximum relocations per plan. They run after all rebuilds, so a long list would become stale.
 pub const PLAN_RELOCATIONS_MAX: usize = 4 * 1024;
 
-/// A stripe of which positions are to go to other drives.
+/// A stripe with positions to move to other drives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Relocation {
-    /// Which stripe.
+    /// The stripe.
     pub stripe: StripeId,
-    /// The stripe as the plan saw it: what the compare-and-set compares with.
+    /// Its row at planning time, which is the expected value for the compare-and-set.
     pub row: StripeRow,
     /// The positions, in the order in which they move.
     pub positions: Vec<Leaving>,
-    /// On whose account.
+    /// The job that the work is counted toward.
     pub job: JobKind,
 }
 
 impl Relocation {
-    /// What it takes in memory. Should a chunk's own drive fail, it is made out of others.
+    /// The memory needed if a chunk's own drive fails and it must be decoded.
     pub fn memory_bytes(&self) -> u64 {
         super::one_decoded(&self.row)
     }
 }
 
-/// One position.
+/// The move of one position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leaving {
-    /// Which.
+    /// The position within the stripe.
     pub position: u8,
-    /// Where it is to go; none for wherever the ring would have it next.
+    /// The target drive, or `None` to let the ring choose.
     pub to: Option<DriveId>,
 }

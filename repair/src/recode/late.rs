@@ -1,7 +1,8 @@
-//! What may still come into a bucket with the profile that it had before.
+//! Tracks writes that may still add data with a bucket's old profile.
 //!
-//! An upload keeps the profile that its bucket had when it began, and may be completed weeks later. So does a single write, and nobody sees
-//! one before it ends. A walk over the bucket that finds nothing is the last one only where neither was under way when it began.
+//! A multipart upload keeps the profile that applied when it started, and may be completed weeks later. So does a
+//! single write, which is invisible until it commits. A walk that finds nothing is final only if neither was in flight
+//! when it started.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -12,21 +13,21 @@ use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::upload::{UploadId, UploadRow};
 use cairn_state_machine::{Row, RowError, RowSource};
 
-/// A bucket, from when this daemon saw that it is to have another profile.
+/// A profile change, from the time that this daemon noticed it.
 #[derive(Debug)]
 pub(super) struct Seen {
-    /// How far the log was. Uploads that began later have the profile that was meant for them.
+    /// The log index at that time. Later uploads already have their intended profile.
     index: LogIndex,
     at: Elapsed,
-    /// What was under way when the last walk began that found nothing.
+    /// What was in flight at the start of the last walk that found nothing.
     pub(super) behind: Option<Late>,
 }
 
-/// What is under way from before.
+/// The writes in flight that predate the profile change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Late {
     uploads: BTreeSet<UploadId>,
-    /// Whether single writes may be.
+    /// Whether single writes may still be in flight.
     writes: bool,
 }
 
@@ -35,7 +36,7 @@ impl Seen {
         Self { index, at, behind: None }
     }
 
-    /// What is under way by these rows, where a single write ends within `writes_end`.
+    /// The writes in flight, assuming that a single write takes at most `write_duration_max`.
     pub(super) fn late(
         &self,
         rows: &impl RowSource,
@@ -59,7 +60,6 @@ impl Late {
         self.uploads.is_empty() && !self.writes
     }
 
-    /// How many uploads.
     pub(super) fn uploads(&self) -> u64 {
         self.uploads.len() as u64
     }

@@ -1,4 +1,4 @@
-//! A walk over a bucket finds what is due, once, in batches of any size.
+//! A walk over a bucket finds each outdated extent exactly once, in bounded batches.
 
 use std::time::Duration;
 
@@ -70,13 +70,13 @@ fn batches(rows: &MapRows, profile: u16, geometry: &str) -> Vec<Vec<String>> {
             found.push(keys);
         }
         cursor = next;
-        assert!(found.len() < 100, "a walk goes on");
+        assert!(found.len() < 100, "the walk must make progress");
     }
     found
 }
 
 #[test]
-fn what_has_another_profile_or_geometry_is_due() {
+fn extents_with_another_profile_or_geometry_are_outdated() {
     let mut rows = MapRows::default();
     let (wide, narrow) = (stripe(&mut rows, 1, "4+2"), stripe(&mut rows, 2, "2+2"));
     object(&mut rows, "a", 10, Some(wide), 1, 1000);
@@ -86,8 +86,8 @@ fn what_has_another_profile_or_geometry_is_due() {
     let named = |keys: &[&str]| vec![keys.iter().map(|&key| key.to_owned()).collect::<Vec<_>>()];
     assert_eq!(batches(&rows, 0, "4+2"), named(&["b"]));
     assert_eq!(batches(&rows, 0, "2+2"), named(&["a", "d"]));
-    assert_eq!(batches(&rows, 1, "2+2"), named(&["a", "b", "c", "d"]), "of another profile is all of it");
-    assert_eq!(batches(&rows, 1, "3+1"), named(&["a", "b", "c"]), "what is shared never survives less");
+    assert_eq!(batches(&rows, 1, "2+2"), named(&["a", "b", "c", "d"]), "every extent has another profile");
+    assert_eq!(batches(&rows, 1, "3+1"), named(&["a", "b", "c"]), "a shared extent never loses redundancy");
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn upload(rows: &mut MapRows, index: u64, profile: u16) -> UploadId {
 }
 
 #[test]
-fn what_is_under_way_from_before_is_waited_for() {
+fn older_writes_in_flight_delay_completion() {
     let mut rows = MapRows::default();
     let before = upload(&mut rows, 5, 0);
     upload(&mut rows, 6, 1);
@@ -131,10 +131,10 @@ fn what_is_under_way_from_before_is_waited_for() {
     let seen = Seen::new(LogIndex(10), at(100));
     let late =
         |rows: &MapRows, second| seen.late(rows, (BUCKET, ProfileId(1)), at(second), Duration::from_secs(60)).unwrap();
-    assert_eq!(late(&rows, 160).uploads(), 1, "one has the profile, and one was asked for as it is");
+    assert_eq!(late(&rows, 160).uploads(), 1, "one upload has the new profile, and one started after the change");
     assert!(!late(&rows, 160).is_nothing());
-    assert_eq!(late(&rows, 200), late(&rows, 160), "nothing has ended: there is nothing to look for");
+    assert_eq!(late(&rows, 200), late(&rows, 160), "no write has ended, so no new walk is needed");
     rows.0.remove(&UploadRow::key(&(BUCKET, ObjectKey::new("long").unwrap(), before)));
-    assert!(!late(&rows, 159).is_nothing(), "a single write may be under way still");
+    assert!(!late(&rows, 159).is_nothing(), "a single write may still be in flight");
     assert!(late(&rows, 160).is_nothing());
 }

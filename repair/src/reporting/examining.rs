@@ -1,8 +1,8 @@
-//! What readers and scrubs reported, read back on the device before anybody believes it: a flipped bit in memory is no loss, and neither
-//! is a drive that does not answer.
+//! Verifies reported faults by reading the chunk back on its device. A bit flip in memory or an unresponsive drive is
+//! not data loss.
 //!
-//! Beside the loop that plans, because a disk may take a minute to say that it cannot read a place, and may have thousands of them. Drives are
-//! asked side by side, each for a while at a time.
+//! This runs separately from the main loop, because a disk can take a minute to fail a read and may have thousands of
+//! bad sectors. Drives are checked concurrently, in time-limited rounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,35 +16,35 @@ use super::ReportingParts;
 use crate::damage::{Found, Position, named};
 use crate::error::RepairError;
 
-/// How long a disk may take for one chunk: it tries for long before it says that it cannot, and is asked twice.
+/// Timeout for one chunk. A disk retries for a long time before it reports an error, and the read is attempted twice.
 const READ_PATIENCE: Duration = Duration::from_secs(150);
 
-/// From how many on that wait no more are taken from the queue, which is bounded.
+/// No more reports are taken from the queue while this many are pending.
 const WAITING_MAX: usize = 8 * 1024;
 
-/// How long each drive is asked at a time. What is left waits for the next round.
+/// Time limit per drive and round. The rest waits for the next round.
 const ROUND: Duration = Duration::from_secs(30);
 
-/// How often some of what is known is read again: a disk may be well again.
+/// Interval at which some known damage is checked again, in case the disk has recovered.
 const AGAIN_EVERY: Duration = Duration::from_secs(600);
 
-/// How much of it.
+/// Number of chunks checked again each time.
 const AGAIN: usize = 64;
 
-/// The task.
+/// The verification task.
 pub(super) struct Examiner {
     parts: ReportingParts,
-    /// How long it rests between two rounds: readers say the same again and again.
+    /// The pause between rounds, which coalesces repeated reports.
     rest: Duration,
     stop: CancellationToken,
 }
 
-/// What is still to be read back.
+/// The reports that remain to be verified.
 #[derive(Debug, Default)]
 struct Waiting {
-    /// Not asked for yet.
+    /// Not attempted yet.
     first: BTreeSet<Position>,
-    /// Those whose drive did not say: behind the others, so that one of them holds up no other.
+    /// The drive did not respond. These are tried last, so that they do not block the others.
     later: BTreeSet<Position>,
 }
 
@@ -71,7 +71,7 @@ impl Examiner {
             }
             let round = async {
                 if let Err(error) = self.round(&mut waiting, known).await {
-                    tracing::debug!(%error, "what was reported cannot be looked at yet");
+                    tracing::debug!(%error, "cannot verify fault reports yet");
                 }
                 tokio::time::sleep(self.rest).await;
             };
@@ -81,9 +81,9 @@ impl Examiner {
         }
     }
 
-    /// Asks every drive for what was reported of it, and for some of what is `known` to be wrong.
+    /// Verifies the pending reports, and checks the `known` damage again.
     async fn round(&self, waiting: &mut Waiting, known: Vec<Position>) -> Result<(), RepairError> {
-        // First, so that nobody takes them for old news while the log has no leader.
+        // Take the reports before the read, which may block while there is no metadata leader.
         if waiting.first.len() + waiting.later.len() < WAITING_MAX {
             waiting.first.extend(self.parts.faults.take());
         }
@@ -91,7 +91,7 @@ impl Examiner {
         let mut by_drive: BTreeMap<DriveId, Vec<(Position, ChunkName)>> = BTreeMap::new();
         let reported = waiting.first.iter().chain(waiting.later.difference(&waiting.first)).map(|at| (*at, false));
         for (position, again) in reported.chain(known.into_iter().map(|position| (position, true))) {
-            // What the log names no more is nobody's loss.
+            // A chunk that is no longer referenced does not matter.
             if let Some((drive, chunk)) = named(&view, position)?
                 && (again || !self.parts.damage.knows(&position, chunk.write))
             {
@@ -99,7 +99,7 @@ impl Examiner {
             }
         }
         let index = view.index();
-        // A view that is held keeps what was deleted from being collected.
+        // Holding the view would block garbage collection.
         drop(view);
         *waiting = Waiting::default();
         for left in join_all(by_drive.into_iter().map(|(drive, chunks)| self.examine(drive, chunks, index))).await {
@@ -109,7 +109,7 @@ impl Examiner {
         Ok(())
     }
 
-    /// Asks one drive; what is left.
+    /// Verifies the chunks of one drive and returns those left undone.
     async fn examine(&self, drive: DriveId, chunks: Vec<(Position, ChunkName)>, index: LogIndex) -> Waiting {
         let (began, mut left) = (self.parts.clock.elapsed(), Waiting::default());
         let mut chunks = chunks.into_iter();
@@ -119,13 +119,13 @@ impl Examiner {
                 Err(error @ (ChunkError::NotFound(..) | ChunkError::Damaged { .. })) => {
                     tracing::warn!(%chunk, %drive, %error, "a reported chunk is damaged");
                     if !self.parts.damage.note(position, Found { write: chunk.write, index }) {
-                        tracing::warn!(%chunk, "too much is damaged to remember all of it");
+                        tracing::warn!(%chunk, "the damage table is full; this chunk will be found again by a later read or scrub");
                     }
                 }
                 Err(error) => {
-                    // Whether such a drive is lost is for the log to decide; rebuilding now what may be sound would move data because a
-                    // drive was busy.
-                    tracing::debug!(%chunk, %drive, %error, "a reported chunk cannot be looked at");
+                    // The log decides whether this drive is lost. Rebuilding now would move data only because a drive
+                    // was busy.
+                    tracing::debug!(%chunk, %drive, %error, "cannot verify a reported chunk");
                     left.later.insert(position);
                     break;
                 }
@@ -143,7 +143,7 @@ impl Examiner {
     }
 
     async fn read_back(&self, drive: DriveId, chunk: ChunkName) -> Result<(), ChunkError> {
-        let late = |_| Err(ChunkError::Unavailable(drive, Arc::from(format!("no answer within {READ_PATIENCE:?}"))));
+        let late = |_| Err(ChunkError::Unavailable(drive, Arc::from(format!("timed out after {READ_PATIENCE:?}"))));
         let store = self.parts.drives.get(drive)?;
         tokio::time::timeout(READ_PATIENCE, store.read_back(chunk)).await.unwrap_or_else(late).map(drop)
     }

@@ -1,7 +1,7 @@
-//! What is damaged here, told to the daemon that acts for all, since it alone rebuilds.
+//! Forwards locally confirmed damage to the repair leader, which is the only daemon that rebuilds.
 //!
-//! It is told again now and then for as long as it is so, and the next one that leads is told at once: what one knows is gone with its
-//! process. Nothing is forgotten here before the log names another chunk.
+//! The leader keeps damage only in memory, so reports are repeated periodically and sent to a new leader immediately.
+//! An entry stays here until the log replaces its chunk.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,20 +16,20 @@ use crate::error::RepairError;
 use crate::lease;
 use crate::pace::elsewhere::Elsewhere;
 
-/// How long whoever was told has to do something about it.
+/// Interval after which unrepaired damage is reported again.
 const TELL_AGAIN_AFTER: Duration = Duration::from_secs(600);
 
-/// How much is told at a time.
+/// Maximum entries per report.
 const AT_ONCE: usize = 4096;
 
-/// The task.
+/// The forwarding task.
 #[derive(Debug)]
 pub(super) struct Teller {
     client: Client,
     damage: Arc<Damage>,
     others: Arc<dyn Elsewhere>,
     clock: Arc<dyn Clock>,
-    /// Who was told last, since when, and what.
+    /// The leader's session, and when reporting to it last started over.
     to: Option<(SessionId, Elapsed)>,
     told: BTreeSet<Position>,
 }
@@ -46,13 +46,13 @@ impl Teller {
             }
             match stop.run_until_cancelled(self.tell()).await {
                 Some(Ok(())) => {}
-                Some(Err(error)) => tracing::debug!(%error, "it is not known yet who is to be told what is damaged"),
+                Some(Err(error)) => tracing::debug!(%error, "cannot determine the repair leader to report damage to"),
                 None => return,
             }
         }
     }
 
-    /// Tells the leader what is new to it.
+    /// Sends the leader the entries that it has not received yet.
     async fn tell(&mut self) -> Result<(), RepairError> {
         let view = self.client.read().await?;
         let (leader, damaged) = (lease::leader(&view)?, self.damage.by(&view, view.index())?);

@@ -1,4 +1,4 @@
-//! Which stripes change their geometry, and when.
+//! Tests of which stripes change their geometry, and when.
 
 use cairn_core::{LogIndex, NodeId, SessionId, StripeShape, WriteId};
 use cairn_state_machine::rows::stripe::PlacedChunk;
@@ -8,7 +8,7 @@ use super::*;
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
 
-/// Drives from 0 on, each in a state since so many seconds.
+/// Drives numbered from 0, each with its state and the time in seconds at which it entered it.
 fn fitting(standard: &str, drives: &[(DriveState, u64)], now: u64) -> Fitting {
     fitting_on(standard, drives, now, |_| true)
 }
@@ -53,7 +53,7 @@ fn to(geometry: &str) -> Judgement {
 use DriveState::{Active, Draining, Lost, Removed};
 
 #[test]
-fn two_of_six_lost_become_what_fits_after_an_hour_and_one_after_a_day() {
+fn stripes_narrow_after_an_hour_if_critical_and_otherwise_a_day() {
     let two = [(Active, 0), (Active, 0), (Active, 0), (Active, 0), (Lost, 100), (Lost, 700)];
     assert_eq!(fitting("4+2", &two, 100 + HOUR - 1).judge(&stripe("4+2"), &[4, 5], 0), after(1, false));
     assert_eq!(
@@ -64,21 +64,21 @@ fn two_of_six_lost_become_what_fits_after_an_hour_and_one_after_a_day() {
     assert_eq!(
         fitting("4+2", &two, 100 + HOUR).judge(&stripe("3+2"), &[4], 0),
         after(700 + DAY - 100 - HOUR, false),
-        "and for a stripe that needs five only since the second one did"
+        "a stripe that needs five drives counts from the second loss"
     );
     let one = [(Active, 0), (Active, 0), (Active, 0), (Active, 0), (Active, 0), (Lost, 100)];
     assert_eq!(fitting("4+2", &one, 100 + HOUR).judge(&stripe("4+2"), &[5], 0), after(DAY - HOUR, false));
     assert_eq!(fitting("4+2", &one, 100 + DAY).judge(&stripe("4+2"), &[5], 0), to("3+2"));
-    // The stripe leaves one of the five free: one of its two positions goes there meanwhile.
+    // One of the five active drives is free, so one of the two missing positions is rebuilt in the meantime.
     let holes = stripe_on("4+2", &[0, 1, 2, 3, 5, 9]);
     assert_eq!(fitting("4+2", &one, 100).judge(&holes, &[4, 5], 0), after(HOUR, true));
 }
 
 #[test]
-fn what_can_be_rebuilt_is_rebuilt() {
+fn rebuild_is_preferred_when_drives_are_free() {
     let seven = [(Active, 0), (Active, 0), (Active, 0), (Active, 0), (Active, 0), (Lost, 0), (Active, 0)];
     assert_eq!(fitting("4+2", &seven, DAY).judge(&stripe("4+2"), &[5], 0), Judgement::Rebuild);
-    // Its own drive takes a damaged position again.
+    // A corrupt position can be rebuilt on its own drive.
     let six = [(Active, 0); 6];
     assert_eq!(fitting("4+2", &six, DAY).judge(&stripe("4+2"), &[0, 5], 0), Judgement::Rebuild);
     let draining = [(Draining, 0), (Active, 0), (Active, 0), (Active, 0), (Lost, 0)];
@@ -86,17 +86,17 @@ fn what_can_be_rebuilt_is_rebuilt() {
 }
 
 #[test]
-fn what_does_not_answer_is_left_alone() {
+fn unresponsive_drives_cause_no_reshape() {
     let six = [(Active, 0); 6];
     let four = |drive: DriveId| drive.0 < 4;
     let suspected = fitting_on("4+2", &six, DAY, four);
     assert_eq!(suspected.judge(&stripe("4+2"), &[], 2), Judgement::Keep);
     assert_eq!(suspected.judge(&stripe("4+2"), &[], 3), Judgement::Keep);
-    assert_eq!(suspected.judge(&stripe("2+2"), &[], 0), Judgement::Keep, "written while they were away");
+    assert_eq!(suspected.judge(&stripe("2+2"), &[], 0), Judgement::Keep, "written while they were unreachable");
     assert_eq!(
         suspected.judge(&stripe("4+2"), &[0, 1, 2], 0),
         Judgement::Keep,
-        "lost, and nothing is left to code from"
+        "too few chunks remain to decode"
     );
     assert_eq!(
         suspected.judge(&stripe("4+2"), &[4], 1),
@@ -106,50 +106,50 @@ fn what_does_not_answer_is_left_alone() {
 }
 
 #[test]
-fn data_returns_to_the_profile_when_the_drives_have_stood() {
+fn stripes_widen_after_drives_are_stable() {
     let back = [(Active, 0), (Active, 0), (Active, 0), (Active, 0), (Active, 500), (Active, 600)];
     assert_eq!(fitting("4+2", &back, 600).judge(&stripe("2+2"), &[], 0), after(DAY, false));
     assert_eq!(fitting("4+2", &back, 600 + DAY).judge(&stripe("2+2"), &[], 0), to("4+2"));
     assert_eq!(fitting("4+2", &back, 600 + DAY).judge(&stripe("4+2"), &[], 0), Judgement::Keep);
-    // A seventh that came just now is not needed for that.
+    // A seventh drive that was just added does not restart the delay.
     let more = [back.as_slice(), &[(Active, 600 + DAY)]].concat();
     assert_eq!(fitting("4+2", &more, 600 + DAY).judge(&stripe("2+2"), &[], 0), to("4+2"));
-    // One of two is back: half the way.
+    // With one of two drives back, the stripe widens by one.
     let one = [(Active, 0), (Active, 0), (Active, 0), (Active, 0), (Active, 500), (Lost, 400)];
     assert_eq!(fitting("4+2", &one, 500 + DAY).judge(&stripe("2+2"), &[], 0), to("3+2"));
     assert_eq!(fitting("4+2", &one, 500 + DAY).judge(&stripe("3+2"), &[], 0), Judgement::Keep);
-    // The sixth is there and full.
+    // The sixth drive is active but full.
     let full = fitting_on("4+2", &back, 600 + DAY, |drive| drive.0 < 5);
     assert_eq!(full.judge(&stripe("2+2"), &[], 0), to("3+2"));
-    assert_eq!(full.judge(&stripe("3+2"), &[], 0), Judgement::Keep, "a drive that takes no writes widens nothing");
+    assert_eq!(full.judge(&stripe("3+2"), &[], 0), Judgement::Keep, "an unwritable drive does not allow widening");
 }
 
 #[test]
-fn the_safety_never_gives_way() {
+fn parity_is_never_reduced() {
     let two = [(Active, 0), (Active, 0), (Lost, 0), (Removed, 0), (Lost, 0), (Lost, 0)];
     assert_eq!(fitting("4+2", &two, DAY).judge(&stripe("1+2"), &[2], 0), Judgement::NeedsDrive { rebuild: false });
-    // Of a profile with a greater m that its extents were written with once.
+    // A stripe written under an earlier profile with a larger m.
     let three = [(Active, 0), (Active, 0), (Active, 0), (Lost, 0), (Lost, 0)];
     let older = stripe("2+3");
     assert_eq!(fitting("2+1", &three, DAY).judge(&older, &[3, 4], 0), Judgement::NeedsDrive { rebuild: false });
     assert!(!fitting("4+2", &two, DAY).is_reshaped(&stripe("4+2")));
     assert!(fitting("4+2", &two, DAY).is_reshaped(&stripe("1+2")));
-    assert!(!fitting("4+2", &two, DAY).is_reshaped(&stripe("4+1")), "that would be less than promised");
+    assert!(!fitting("4+2", &two, DAY).is_reshaped(&stripe("4+1")), "that is less redundancy than the profile's");
 }
 
 #[test]
-fn a_calendar_that_goes_back_only_delays() {
+fn clock_moving_back_only_delays_reshape() {
     let two = [(Active, 0), (Active, 0), (Active, 0), (Active, 0), (Lost, 5000), (Lost, 5000)];
     assert_eq!(fitting("4+2", &two, 10).judge(&stripe("4+2"), &[4, 5], 0), after(HOUR, false));
 }
 
 #[test]
-fn a_stripe_is_judged_by_its_own_profile() {
+fn stripe_is_evaluated_against_its_own_profile() {
     let six = [(Active, 0); 6];
     let narrow = ProfileId(1);
     let fitting = fitting("4+2", &six, DAY).knowing([(narrow, "2+2".parse().unwrap())]);
     let mut row = stripe("2+2");
-    assert_eq!(fitting.judge(&row, &[], 0), to("4+2"), "of STANDARD");
+    assert_eq!(fitting.judge(&row, &[], 0), to("4+2"), "the STANDARD profile");
     row.profile = Some(narrow);
     assert_eq!(fitting.judge(&row, &[], 0), Judgement::Keep);
     assert!(!fitting.is_reshaped(&row) && fitting.is_reshaped(&stripe("2+2")));

@@ -1,8 +1,9 @@
-//! Drives that cannot be read although their nodes live: a disk that died, or did not come up with its machine.
+//! Detects drives that are unreadable although their node is alive, such as a disk that failed or was not mounted at
+//! boot.
 //!
-//! The drive takes no writes, or is not there; none of its chunks can be read; and its node answers when it is asked for something else. What
-//! is on a drive that can still be read is sound, and worth more there than given up; and a node that only the daemon that repairs cannot
-//! reach is no reason to move its data.
+//! A drive counts as failing if it is absent or accepts no writes, none of its sampled chunks can be read, and its node
+//! is reachable. A drive that is still readable is more useful kept than declared lost, and a node that only the repair
+//! leader cannot reach is no reason to move data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,27 +15,28 @@ use futures::future::join_all;
 use super::{NodeStanding, Standings};
 use crate::pace::elsewhere::Elsewhere;
 
-/// Of how many chunks one has to be readable, chosen among how many: not neighbours, which one bad place may take.
+/// A drive is readable if one of `SAMPLE_CHUNKS` chunks is. They are spread over the first `SAMPLE_RANGE`, since one
+/// bad area may cover adjacent chunks.
 const CHUNKS: usize = 4;
 const AMONG: usize = 1024;
 
-/// How often in the time that a drive is given it is looked at.
+/// Number of probes per grace period.
 const LOOKS: u32 = 10;
 
-/// Since when drives cannot be read, as this daemon has seen it.
+/// Since when each failing drive has been unreadable.
 #[derive(Debug, Default)]
 pub(super) struct Failing {
     since: BTreeMap<DriveId, Elapsed>,
-    /// Lost drives of living nodes that can be read again.
+    /// Lost drives on live nodes that are readable again.
     back: BTreeSet<DriveId>,
     looked: Option<Elapsed>,
-    /// Whether that was just now: nothing is given up by what was seen a while ago.
+    /// Whether the last call probed the drives. No drive is declared lost on an older observation.
     fresh: bool,
 }
 
 impl Failing {
-    /// Looks now and then at the drives of living nodes: those in use that take no writes, and those that are lost. Drives of the `own`
-    /// node need no way to it.
+    /// If a probe is due, checks the drives of live nodes that are lost, or in use but not writable. The `own` node
+    /// needs no reachability check.
     pub(super) async fn look(
         &mut self,
         drives: &Drives,
@@ -57,7 +59,7 @@ impl Failing {
             };
             let reads = match drives.get(drive) {
                 Ok(store) => (used && store.writable().is_ok()) || can_be_read(&*store, patience).await,
-                // Its node does not have it.
+                // Its node does not have the drive.
                 Err(_) => false,
             };
             if used
@@ -83,31 +85,30 @@ impl Failing {
         self.looked = Some(now);
     }
 
-    /// A drive's time begins anew.
+    /// Restarts a drive's timer.
     pub(super) fn forget(&mut self, drive: DriveId) {
         self.since.remove(&drive);
         self.back.remove(&drive);
     }
 
-    /// Lost drives that can be read again.
     pub(super) fn back(&self) -> &BTreeSet<DriveId> {
         &self.back
     }
 
-    /// All that cannot be read.
+    /// All unreadable drives.
     pub(super) fn all(&self) -> BTreeSet<DriveId> {
         self.since.keys().copied().collect()
     }
 
-    /// Those that could not be read for so long.
+    /// The drives that have been unreadable for at least `grace`.
     pub(super) fn longer_than(&self, grace: Duration, now: Elapsed) -> BTreeSet<DriveId> {
         let long = |since: Elapsed| self.fresh && now.since(since) >= grace;
         self.since.iter().filter(|(_, since)| long(**since)).map(|(&drive, _)| drive).collect()
     }
 }
 
-/// Whether a drive says what it holds, and gives some of it back. What it remembers is not asked for: a disk that was pulled out would
-/// still be listed.
+/// Whether a drive can list its chunks and read one back from the device. A listing alone proves nothing, because it
+/// comes from memory even if the disk was pulled.
 async fn can_be_read(store: &dyn ChunkStore, patience: Duration) -> bool {
     let reading = async {
         let Ok(page) = store.list(None, AMONG).await else { return false };

@@ -1,10 +1,10 @@
-//! What is declared lost, what is held back, and what comes back.
+//! Tests of when drives are declared lost, held back and reactivated.
 
 use cairn_core::{LogIndex, WallTime};
 
 use super::*;
 
-/// A cluster with as many drives on each node as asked; nodes count from 1, drives are node * 10 + n.
+/// A test cluster. Nodes are numbered from 1, and drive ids are node * 10 + n.
 struct Cluster {
     standings: Standings,
     zones: BTreeMap<NodeId, String>,
@@ -46,7 +46,7 @@ impl Cluster {
         judge(&Picture { standings, zones, drives, failing, failed, answering, standard: *standard })
     }
 
-    /// Judges, and does what was judged.
+    /// Decides and applies the changes.
     fn step(&mut self) -> Vec<(u64, DriveState)> {
         let verdict = self.judge();
         for change in &verdict.changes {
@@ -57,41 +57,41 @@ impl Cluster {
 }
 
 #[test]
-fn drives_of_the_dead_are_lost_and_those_of_suspects_are_not() {
+fn drives_of_dead_nodes_are_lost_but_not_of_suspect_nodes() {
     let mut cluster = Cluster::new(6, 1, "4+2");
     cluster.stands(&[2, 5], NodeStanding::Suspect);
-    assert_eq!(cluster.judge(), Verdict::default(), "suspicion moves nothing");
+    assert_eq!(cluster.judge(), Verdict::default(), "suspect nodes cause no change");
     cluster.stands(&[2], NodeStanding::Dead);
     assert_eq!(cluster.step(), [(20, DriveState::Lost)]);
     cluster.stands(&[5], NodeStanding::Dead);
     assert_eq!(cluster.step(), [(50, DriveState::Lost)]);
-    assert_eq!(cluster.judge(), Verdict::default(), "what was declared is not declared again");
+    assert_eq!(cluster.judge(), Verdict::default(), "a change is not repeated");
 }
 
 #[test]
-fn when_more_vanish_at_once_than_data_survives_nothing_is_declared() {
+fn too_many_simultaneous_failures_hold_all_losses() {
     let mut cluster = Cluster::new(6, 1, "4+2");
     cluster.stands(&[1, 2, 3], NodeStanding::Dead);
     let nodes = vec![NodeId(1), NodeId(2), NodeId(3)];
     let held = Held::TooManySilent { nodes: nodes.clone(), domains: 3, most: 2 };
     assert_eq!(cluster.judge(), Verdict { changes: Vec::new(), held: Some(held.clone()) });
-    // One of the three crossed the grace time a moment later.
+    // The hold also applies if one of the three is only suspect so far.
     cluster.stands(&[3], NodeStanding::Suspect);
     assert_eq!(cluster.judge().held, Some(held));
-    // It was a machine, and not a switch: one of them is back.
+    // One node returns, so the failures are within tolerance.
     cluster.stands(&[3], NodeStanding::Alive);
     assert_eq!(cluster.step(), [(10, DriveState::Lost), (20, DriveState::Lost)]);
     assert_eq!(cluster.judge().held, None);
 }
 
 #[test]
-fn a_drive_that_cannot_be_read_is_lost_in_its_time_though_its_node_lives() {
+fn unreadable_drive_on_live_node_is_lost_after_grace() {
     let mut cluster = Cluster::new(6, 2, "4+2");
     cluster.failing.insert(DriveId(21));
-    assert_eq!(cluster.judge(), Verdict::default(), "it may come up again");
+    assert_eq!(cluster.judge(), Verdict::default(), "it is within the grace period");
     cluster.failed.insert(DriveId(21));
-    assert_eq!(cluster.step(), [(21, DriveState::Lost)], "and the other one of its node is not");
-    // Two nodes fall silent while a third has a bad drive: that may be one accident.
+    assert_eq!(cluster.step(), [(21, DriveState::Lost)], "the node's other drive is unaffected");
+    // Two dead nodes and a failing drive on a third may have a common cause.
     cluster.failing.insert(DriveId(31));
     cluster.stands(&[4, 5], NodeStanding::Dead);
     let nodes = vec![NodeId(3), NodeId(4), NodeId(5)];
@@ -101,7 +101,7 @@ fn a_drive_that_cannot_be_read_is_lost_in_its_time_though_its_node_lives() {
 }
 
 #[test]
-fn those_that_vanish_after_others_were_declared_are_judged_for_themselves() {
+fn drives_already_lost_do_not_count_as_simultaneous_failures() {
     let mut cluster = Cluster::new(7, 1, "4+2");
     cluster.stands(&[1, 2], NodeStanding::Dead);
     assert_eq!(cluster.step().len(), 2);
@@ -115,7 +115,7 @@ fn those_that_vanish_after_others_were_declared_are_judged_for_themselves() {
 }
 
 #[test]
-fn a_node_counts_once_however_many_drives_it_has_and_a_zone_however_many_nodes() {
+fn failures_are_counted_per_node_or_zone() {
     let mut cluster = Cluster::new(4, 3, "4+2");
     cluster.stands(&[1, 4], NodeStanding::Dead);
     assert_eq!(cluster.step().len(), 6);
@@ -127,28 +127,28 @@ fn a_node_counts_once_however_many_drives_it_has_and_a_zone_however_many_nodes()
     assert_eq!(cluster.step().len(), 3, "one zone");
     let mut cluster = Cluster::new(9, 1, "6+2");
     cluster.stands(&[1, 2, 3], NodeStanding::Dead);
-    assert!(cluster.step().is_empty(), "three nodes of one zone, which says nothing");
+    assert!(cluster.step().is_empty(), "with a single zone, each node counts");
 }
 
 #[test]
-fn a_lost_drive_comes_back_when_its_node_lives_and_it_answers() {
+fn lost_drive_is_reactivated_when_node_is_alive_and_drive_readable() {
     let mut cluster = Cluster::new(6, 1, "4+2");
     cluster.stands(&[2, 3], NodeStanding::Dead);
     cluster.step();
     cluster.answering.insert(DriveId(20));
-    assert!(cluster.step().is_empty(), "its node is still dead, whoever answered");
+    assert!(cluster.step().is_empty(), "its node is still dead");
     cluster.stands(&[2, 3], NodeStanding::Alive);
-    assert_eq!(cluster.step(), [(20, DriveState::Active)], "the other one does not answer yet");
+    assert_eq!(cluster.step(), [(20, DriveState::Active)], "the other drive is not readable yet");
     cluster.answering.insert(DriveId(30));
     assert_eq!(cluster.step(), [(30, DriveState::Active)]);
     for row in cluster.drives.values_mut() {
         row.state = DriveState::Removed;
     }
-    assert!(cluster.step().is_empty(), "from there no road leads back");
+    assert!(cluster.step().is_empty(), "a removed drive is never reactivated");
 }
 
 #[test]
-fn drives_come_back_while_others_are_held() {
+fn reactivation_proceeds_while_losses_are_held() {
     let mut cluster = Cluster::new(6, 1, "4+2");
     cluster.stands(&[2], NodeStanding::Dead);
     cluster.step();
@@ -161,7 +161,7 @@ fn drives_come_back_while_others_are_held() {
 }
 
 #[test]
-fn a_node_that_nobody_has_heard_of_gets_its_grace_and_the_own_node_is_alive() {
+fn unseen_node_gets_grace_and_local_node_is_alive() {
     let cluster = Cluster::new(3, 1, "2+1");
     let (own, grace) = (NodeId(1), Duration::from_secs(10));
     let heard = Standings::from([(NodeId(2), NodeStanding::Alive), (NodeId(9), NodeStanding::Dead)]);

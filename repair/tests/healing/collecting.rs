@@ -1,4 +1,4 @@
-//! What was deleted goes from the drives, and goes again when one of them has it back.
+//! Garbage collection deletes chunks from the drives, and again if they reappear.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,19 +11,19 @@ use cairn_state_machine::rows::topology::DriveState;
 
 use crate::world::{World, run};
 
-/// Garbage is collected once a run holds it, and a run is cut when garbage is ten minutes old.
+/// Garbage is collected once its row is flushed, which happens when it is ten minutes old.
 const COLLECTING: Duration = Duration::from_secs(3600);
 
 /// Waits until each drive holds a chunk of every stripe, and nothing else.
 async fn until_clean(world: &World) {
     let began = tokio::time::Instant::now();
     while !world.drives.each.iter().all(|drive| drive.names().len() == world.rows().len()) {
-        assert!(began.elapsed() < COLLECTING, "nobody collects what is left");
+        assert!(began.elapsed() < COLLECTING, "garbage was not collected in time");
         tokio::time::sleep(Duration::from_secs(10)).await;
     }
 }
 
-/// All that a drive holds, to be put there again.
+/// A copy of all chunks on a drive.
 async fn records(drive: &MemoryDrive) -> BTreeMap<ChunkName, ChunkRecord> {
     let mut records = BTreeMap::new();
     for name in drive.names() {
@@ -34,9 +34,9 @@ async fn records(drive: &MemoryDrive) -> BTreeMap<ChunkName, ChunkRecord> {
     records
 }
 
-/// Deleting syncs nothing, so a drive may have a chunk again that the log has forgotten.
+/// Deletions are not synced, so a power failure can restore a chunk whose garbage row is gone.
 #[test]
-fn a_chunk_that_a_power_cut_brings_back_is_collected_again() {
+fn chunk_restored_by_power_failure_is_collected_again() {
     run(async |world| {
         world.fill().await;
         let drive = world.drives.drive(DriveId(1)).clone();
@@ -57,9 +57,9 @@ fn a_chunk_that_a_power_cut_brings_back_is_collected_again() {
 }
 
 #[test]
-fn garbage_that_one_drive_keeps_is_in_the_way_of_no_other() {
+fn failing_drive_does_not_block_gc_on_others() {
     run(async |world| {
-        // More than a step of the collector, on each drive.
+        // More than one garbage collection step per drive.
         for _ in 0..600 {
             world.put(Packing::Large, &[("again", 100)]).await;
         }
@@ -72,23 +72,23 @@ fn garbage_that_one_drive_keeps_is_in_the_way_of_no_other() {
             while collect(&world.client, drives, patience, &mut round).await.unwrap().is_some() {}
             let left: Vec<usize> = world.drives.each.iter().map(|drive| drive.names().len()).collect();
             assert_eq!(left, [kept, 0, 0, 0, 0, 0]);
-            // The next round asks it again.
+            // The next round retries the drive.
             world.fault(&[1], None);
         }
     });
 }
 
 #[test]
-fn a_lost_drive_does_not_wait_for_many_steps_of_collecting() {
+fn rebuild_does_not_wait_for_many_gc_steps() {
     rebuilt_while_collecting(6000, Duration::from_millis(10));
 }
 
 #[test]
-fn a_lost_drive_does_not_wait_for_a_long_step_of_collecting() {
+fn rebuild_does_not_wait_for_slow_gc_step() {
     rebuilt_while_collecting(300, Duration::from_secs(2));
 }
 
-/// One drive has so many chunks to delete, and takes so long for each, when another one is lost.
+/// Loses a drive while another has `chunks` chunks to delete, taking `each` per chunk.
 fn rebuilt_while_collecting(chunks: usize, each: Duration) {
     run(async |world| {
         for _ in 0..chunks {
@@ -99,13 +99,13 @@ fn rebuilt_while_collecting(chunks: usize, each: Duration) {
         world.fault(&[1], Some(DriveFault::SlowToDelete(each)));
         let left = |world: &World| world.drives.drive(DriveId(1)).names().len();
         let daemon = world.daemon().await;
-        world.until(&daemon, "collecting has begun", |world, _| left(world) < chunks).await;
+        world.until(&daemon, "garbage collection has started", |world, _| left(world) < chunks).await;
         world.fault(&[2], Some(DriveFault::Unavailable));
         world.declare(&[2], DriveState::Active, DriveState::Lost).await;
-        world.until(&daemon, "it is rebuilt", |_, _| daemon.meter.progress().positions_moved > 0).await;
+        world.until(&daemon, "the rebuild has started", |_, _| daemon.meter.progress().positions_moved > 0).await;
         assert!(left(world) > chunks / 2, "most of the garbage is still there");
         tokio::time::sleep(Duration::from_secs(3000)).await;
-        assert_eq!(left(world), 1, "and is not forgotten");
+        assert_eq!(left(world), 1, "the garbage is collected eventually");
         world.read_all().await;
         daemon.daemon.stop().await;
     });

@@ -1,4 +1,4 @@
-//! Disk use comes back after many small objects were deleted out of stripes that hold others, too.
+//! Compaction reclaims the space of small objects deleted from shared stripes.
 
 use std::ops::Range;
 use std::pin::pin;
@@ -21,11 +21,10 @@ use tokio::time::Instant;
 use crate::races::{MOMENTS, advance, reshape_all};
 use crate::world::{Daemon, World, run};
 
-/// Deleted bytes come back after the next run of rows, which is cut when garbage is ten minutes old, and that happens to what
-/// was deleted, and then to the old stripes.
+/// Reclaiming takes two flushes of ten-minute-old garbage: one for the deleted objects and one for the old stripes.
 const PATIENCE: Duration = Duration::from_secs(40 * 60);
 
-/// What all drives hold.
+/// The bytes stored on all drives.
 fn held(world: &World) -> u64 {
     world.drives.each.iter().map(|drive| drive.health().live_bytes).sum()
 }
@@ -33,13 +32,13 @@ fn held(world: &World) -> u64 {
 async fn until_held(world: &World, most: u64) {
     let began = Instant::now();
     while held(world) > most {
-        assert!(began.elapsed() < PATIENCE, "{} bytes are held, and {most} would do", held(world));
+        assert!(began.elapsed() < PATIENCE, "{} bytes are stored, expected at most {most}", held(world));
         tokio::time::sleep(Duration::from_secs(5)).await;
     }
 }
 
 #[test]
-fn disk_use_comes_back_when_a_random_half_is_deleted() {
+fn space_is_reclaimed_after_deleting_a_random_half() {
     run(async |world| {
         const STRIPES: usize = 24;
         const EACH: usize = 60;
@@ -57,22 +56,22 @@ fn disk_use_comes_back_when_a_random_half_is_deleted() {
             }
         }
         let left = world.objects.len() as u64 * 16 * KIB;
-        assert!(world.rows().len() == STRIPES && held(world) == before, "every stripe holds something that lives");
+        assert!(world.rows().len() == STRIPES && held(world) == before, "every stripe still has live data");
         let daemon = world.daemon().await;
-        // 4+2, and some percent for tables of contents and heads.
+        // 4+2 coding, plus 10% for tables of contents and headers.
         until_held(world, left * 3 / 2 * 110 / 100).await;
         assert!(world.rows().len() < STRIPES, "{} stripes", world.rows().len());
         let progress = daemon.meter.progress();
         assert_eq!((progress.failures, progress.stripes_compacted), (0, STRIPES as u64), "{progress:?}");
         world.read_all().await;
-        // And that was all: what was written anew is not written again.
+        // Compacted stripes are not compacted again.
         tokio::time::sleep(Duration::from_secs(30 * 60)).await;
         assert_eq!(daemon.meter.progress().stripes_compacted, STRIPES as u64);
         daemon.daemon.stop().await;
     });
 }
 
-/// Stripes that are mostly dead, as a daemon would put them together.
+/// The mostly dead stripes, batched as the daemon would.
 fn hollow(world: &World) -> Vec<Vec<Reshape>> {
     let mut worth = Worth::default();
     while worth.look(&world.client.read_stale()).unwrap() {}
@@ -80,9 +79,9 @@ fn hollow(world: &World) -> Vec<Vec<Reshape>> {
 }
 
 #[test]
-fn a_compaction_that_is_cut_off_anywhere_is_done_again_without_harm() {
+fn interrupted_compaction_can_be_repeated_safely() {
     let mut cut_off = 0;
-    // One batch, which waits seldom.
+    // A single batch has few await points.
     for moment in 0..MOMENTS / 3 {
         run(async |world| {
             for stripe in 0..6 {
@@ -96,24 +95,24 @@ fn a_compaction_that_is_cut_off_anywhere_is_done_again_without_harm() {
             let planned = hollow(world);
             assert_eq!(planned.iter().flatten().count(), 6);
             {
-                // Dropped where it stands, as by a kill.
+                // Dropping the future simulates a crash.
                 let compacting = pin!(reshape_all(&world.stripes, &planned));
                 cut_off += usize::from(advance(compacting, moment).await.is_none());
             }
-            // Whatever was proposed before the end may still be on its way.
+            // A proposal made before the crash may still be in flight.
             tokio::time::sleep(Duration::from_secs(1)).await;
             world.read_all().await;
             world.audit();
             reshape_all(&world.stripes, &hollow(world)).await;
-            assert!(hollow(world).is_empty(), "all of it was done");
+            assert!(hollow(world).is_empty(), "all stripes were compacted");
             world.read_all().await;
         });
     }
-    assert!(cut_off > 1, "it was cut off in the middle: {cut_off}");
+    assert!(cut_off > 1, "too few runs were interrupted midway: {cut_off}");
 }
 
 #[test]
-fn many_small_stripes_become_few() {
+fn small_stripes_are_merged() {
     run(async |world| {
         for stripe in 0..40 {
             let name = format!("small-{stripe}");
@@ -128,7 +127,7 @@ fn many_small_stripes_become_few() {
         world.read_all().await;
         let stripes = world.rows();
         tokio::time::sleep(Duration::from_secs(10 * 60)).await;
-        assert_eq!(world.rows(), stripes, "nothing goes round");
+        assert_eq!(world.rows(), stripes, "merged stripes are not merged again");
         daemon.daemon.stop().await;
     });
 }
@@ -197,7 +196,7 @@ fn full_drives_are_compacted_promptly_in_the_space_that_is_left() {
             let jobs = daemon.meter.jobs().all(world.clock.elapsed());
             jobs.iter().any(|job| job.kind == JobKind::Compact && job.waits.is_some())
         };
-        world.until(&daemon, "compaction says that it waits", |world, _| waits(world)).await;
+        world.until(&daemon, "compaction reports that it is waiting", |world, _| waits(world)).await;
         // Space for the live data of one stripe.
         capacity.fetch_add(80 * KIB, Ordering::Relaxed);
         until_held(world, before / 3).await;

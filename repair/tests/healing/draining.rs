@@ -1,4 +1,4 @@
-//! Drives that are taken out of use: what they hold moves while it is read and written, and is never less safe for it.
+//! Draining moves a drive's data during reads and writes, without ever reducing redundancy.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use cairn_state_machine::rows::topology::DriveState::{Active, Draining, Lost, Re
 
 use crate::world::{Daemon, World, run};
 
-/// Waits until the log says so of a drive. While it is drained nothing is ever exposed.
+/// Waits until a drive is removed, asserting that no stripe is degraded in the meantime.
 async fn until_removed(world: &World, daemon: &Daemon, drive: u64) {
     let removed = async {
         while world.state(drive) != Removed {
             let exposed = daemon.meter.redundancy().stripes_exposed;
-            assert_eq!(exposed, 0, "a position on a drive that is drained is not missing");
+            assert_eq!(exposed, 0, "a position on a draining drive is not missing");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
@@ -27,12 +27,12 @@ async fn until_removed(world: &World, daemon: &Daemon, drive: u64) {
 }
 
 #[test]
-fn a_drained_drive_is_emptied_and_removed_while_objects_come_and_go() {
+fn drive_is_drained_and_removed_during_writes() {
     run(async |world| {
         world.add_nodes(1).await;
         world.fill().await;
         let daemon = world.daemon().await;
-        world.until(&daemon, "a first census", |_, found| found.stripes_exposed == 0).await;
+        world.until(&daemon, "the first scan", |_, found| found.stripes_exposed == 0).await;
         world.declare(&[2], Active, Draining).await;
         world.put(Packing::Packed, &[("meanwhile", 70_000), ("small-3", 9)]).await;
         world.delete("small-9").await;
@@ -47,7 +47,7 @@ fn a_drained_drive_is_emptied_and_removed_while_objects_come_and_go() {
 }
 
 #[test]
-fn a_drive_that_fails_while_it_is_drained_is_emptied_all_the_same() {
+fn drain_completes_when_the_drive_fails() {
     run(async |world| {
         world.add_nodes(1).await;
         world.fill().await;
@@ -63,13 +63,13 @@ fn a_drive_that_fails_while_it_is_drained_is_emptied_all_the_same() {
 }
 
 #[test]
-fn whoever_changes_their_mind_keeps_the_drive_and_what_is_on_it() {
+fn cancelled_drain_keeps_the_drive_and_its_data() {
     run(async |world| {
         world.add_nodes(1).await;
         world.fill().await;
         let daemon = world.daemon().await;
-        world.until(&daemon, "a first census", |_, found| found.stripes_exposed == 0).await;
-        // Nothing takes what would leave it.
+        world.until(&daemon, "the first scan", |_, found| found.stripes_exposed == 0).await;
+        // No other drive can accept the data.
         world.fault(&[1, 2, 4, 5, 6, 7], Some(DriveFault::Full));
         world.declare(&[3], Active, Draining).await;
         tokio::time::sleep(Duration::from_secs(30)).await;
@@ -86,7 +86,7 @@ fn whoever_changes_their_mind_keeps_the_drive_and_what_is_on_it() {
 }
 
 #[test]
-fn a_drive_that_others_cannot_do_without_is_not_drained() {
+fn drain_needs_enough_remaining_drives() {
     run(async |world| {
         world.fill().await;
         let asked = async |world: &World, drives: &[u64]| {
@@ -96,7 +96,7 @@ fn a_drive_that_others_cannot_do_without_is_not_drained() {
         };
         let refused = asked(world, &[2]).await.unwrap_err();
         assert!(matches!(refused, CannotDrain::TooFewDrives { left: 5, .. }), "{refused}");
-        // Somebody says so all the same: what has nowhere to go stays, and the drive with it.
+        // If the drain is forced, the data and the drive stay until there is a target.
         let daemon = world.daemon().await;
         world.declare(&[2], Active, Draining).await;
         tokio::time::sleep(Duration::from_secs(60)).await;

@@ -1,4 +1,4 @@
-//! A drive that answers nothing, not even with an error, holds up nobody else.
+//! A drive that hangs without returning errors does not block repair.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use futures::future::{BoxFuture, pending};
 
 use crate::world::run;
 
-/// Takes every call and returns none.
+/// A drive on which every call hangs.
 #[derive(Debug)]
 struct Hanging(DriveId);
 
@@ -60,18 +60,18 @@ impl ChunkStore for Hanging {
 }
 
 #[test]
-fn a_drive_that_hangs_holds_up_no_pass() {
+fn hanging_drive_does_not_block_passes() {
     run(async |world| {
         world.fill().await;
         let sound = world.drives.drives.remove(DriveId(3)).unwrap();
         world.drives.drives.insert(Arc::new(Hanging(DriveId(3))));
         let daemon = world.daemon().await;
-        let found = world.until(&daemon, "a census without it", |_, found| found.drives_unlisted == 1).await;
+        let found = world.until(&daemon, "a scan without the drive", |_, found| found.drives_unlisted == 1).await;
         assert_eq!((found.stripes, found.positions_unreachable, found.positions_missing), (15, 15, 0));
         let passes = daemon.meter.progress().passes;
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert!(daemon.meter.progress().passes >= passes + 3, "{:?}", daemon.meter.progress());
-        // Another one loses a chunk, which is rebuilt although one drive hangs: its own drive takes it again.
+        // A chunk lost on another drive is rebuilt on that same drive despite the hang.
         let (id, row) = world.rows().pop_first().unwrap();
         let at = row.positions.iter().position(|placed| placed.drive != DriveId(3)).unwrap();
         assert!(world.drives.drive(row.positions[at].drive).lose(row.chunk(id, at as u8).unwrap()));
@@ -79,7 +79,7 @@ fn a_drive_that_hangs_holds_up_no_pass() {
         world
             .until(&daemon, "a rebuilt chunk", |world, found| found.positions_missing == 0 && world.rows()[&id] != row)
             .await;
-        // The log has given it up by now, and it still hangs: the probe has an end as well.
+        // The drive is lost by now and still hangs, so the probe must time out too.
         world.drives.drives.insert(Arc::new(Hanging(DriveId(3))));
         assert_eq!(world.state(3), Lost);
         world.drives.drive(DriveId(3)).set_fault(DriveFault::Unavailable);
@@ -87,32 +87,32 @@ fn a_drive_that_hangs_holds_up_no_pass() {
         assert_eq!(world.state(3), Lost);
         world.drives.drive(DriveId(3)).set_fault(None);
         world.drives.drives.insert(sound);
-        world.until(&daemon, "all well", |world, found| found.stripes_exposed == 0 && world.state(3) == Active).await;
+        world.until(&daemon, "full redundancy", |world, found| found.stripes_exposed == 0 && world.state(3) == Active).await;
         world.read_all().await;
         daemon.daemon.stop().await;
     });
 }
 
 #[test]
-fn a_disk_that_died_in_a_living_node_is_rebuilt_and_taken_back_when_it_is_well() {
+fn failed_disk_on_live_node_is_rebuilt_and_later_reactivated() {
     run(async |world| {
         world.add_nodes(1).await;
         world.fill().await;
         let daemon = world.daemon().await;
-        world.until(&daemon, "a first census", |_, found| found.stripes_exposed == 0).await;
+        world.until(&daemon, "the first scan", |_, found| found.stripes_exposed == 0).await;
         let dead = world.rows().pop_first().unwrap().1.positions[0].drive;
         let sound = world.drives.drives.remove(dead).unwrap();
         world.drives.drives.insert(Arc::new(Hanging(dead)));
-        // Some trouble ends by itself, and costs nothing.
+        // A short outage causes no change.
         tokio::time::sleep(Duration::from_secs(8)).await;
         assert_eq!(world.state(dead.0), Active);
         world.until(&daemon, "rebuilt", |world, found| found.stripes_exposed == 0 && world.state(dead.0) == Lost).await;
         world.read_all().await;
         tokio::time::sleep(Duration::from_secs(30)).await;
-        assert_eq!(world.state(dead.0), Lost, "its node lives, and says nothing for it");
+        assert_eq!(world.state(dead.0), Lost, "a live node alone does not reactivate the drive");
         world.drives.drives.insert(sound);
         world
-            .until(&daemon, "taken back", |world, found| found.stripes_exposed == 0 && world.state(dead.0) == Active)
+            .until(&daemon, "the drive is active again", |world, found| found.stripes_exposed == 0 && world.state(dead.0) == Active)
             .await;
         world.read_all().await;
         daemon.daemon.stop().await;

@@ -1,4 +1,4 @@
-//! One daemon acts, all others follow.
+//! Only the lease holder repairs, and another daemon takes over when it stops.
 
 use std::time::Duration;
 
@@ -10,25 +10,25 @@ use cairn_state_machine::rows::topology::DriveState::Active;
 use crate::world::{NODE, run};
 
 #[test]
-fn without_the_lease_nothing_is_done_and_nothing_is_known() {
+fn follower_does_no_work_and_has_no_findings() {
     run(async |world| {
         world.fill().await;
         let first = world.daemon().await;
-        world.until(&first, "a first census", |_, found| found.stripes_exposed == 0).await;
+        world.until(&first, "the first scan", |_, found| found.stripes_exposed == 0).await;
         let second = world.daemon().await;
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert_eq!(first.meter.leadership(), Leadership::Leading);
         let Leadership::Following(leader) = second.meter.leadership() else { panic!("{:?}", second.meter) };
         assert_eq!(leader.node, NODE);
-        assert_eq!(second.meter.redundancy(), Redundancy::default(), "what it does not count it does not tell");
+        assert_eq!(second.meter.redundancy(), Redundancy::default(), "a follower reports no redundancy");
         assert_eq!(second.meter.progress().passes, 0);
 
-        // Its own wake changes nothing; the leader's end does.
+        // Waking a follower has no effect. Stopping the leader does.
         second.daemon.wake();
         tokio::time::sleep(Duration::from_secs(10)).await;
         assert_eq!(second.meter.progress().passes, 0);
         first.daemon.stop().await;
-        let found = world.until(&second, "a census by the next one", |_, found| found.stripes_exposed == 0).await;
+        let found = world.until(&second, "a scan by the new leader", |_, found| found.stripes_exposed == 0).await;
         assert_eq!(second.meter.leadership(), Leadership::Leading);
         assert_eq!(found.stripes, 15);
         second.daemon.stop().await;
@@ -36,11 +36,11 @@ fn without_the_lease_nothing_is_done_and_nothing_is_known() {
 }
 
 #[test]
-fn the_next_one_goes_on_where_the_last_one_ended() {
+fn new_leader_does_not_restart_reshape_delay() {
     run(async |world| {
         world.fill().await;
         let first = world.daemon().await;
-        world.until(&first, "a first census", |_, found| found.stripes_exposed == 0).await;
+        world.until(&first, "the first scan", |_, found| found.stripes_exposed == 0).await;
         let second = world.daemon().await;
         world.fault(&[2, 6], Some(DriveFault::Unavailable));
         world.nodes(&[2, 6], NodeStanding::Dead);
@@ -51,9 +51,9 @@ fn the_next_one_goes_on_where_the_last_one_ended() {
         tokio::time::sleep(Duration::from_secs(8)).await;
         assert_eq!(world.geometries()["4+2"], 15);
         first.daemon.stop().await;
-        // The ten seconds are counted by the log, so a new leader does not begin them again.
+        // The ten-second delay is measured from the log's timestamp, so it does not restart.
         let began = tokio::time::Instant::now();
-        let found = world.until(&second, "two and two", |world, found| {
+        let found = world.until(&second, "all stripes are 2+2", |world, found| {
             found.stripes_exposed == 0 && world.geometries().keys().eq(["2+2"])
         });
         let found = found.await;

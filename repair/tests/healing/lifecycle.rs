@@ -1,4 +1,4 @@
-//! Lifecycle rules at work: what is due goes, once it is, and nothing else.
+//! Lifecycle rules delete exactly what has expired.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use cairn_state_machine::{Outcome, rows::object::ContentHeaders};
 
 use crate::world::{World, run};
 
-/// A minute will do: other tasks of the daemon look around four times a second, in simulated time too.
+/// A short day keeps the test fast, since other tasks poll four times per simulated second.
 const DAY_SECONDS: u32 = 60;
 
 fn rule(prefix: &str) -> LifecycleRule {
@@ -45,7 +45,7 @@ async fn configure(world: &World, rules: Vec<LifecycleRule>) {
     propose(world, Operation::PutBucketConfig { id: world.bucket, config }).await;
 }
 
-/// All versions of the bucket, newest first: objects by their size, markers without one.
+/// All versions in the bucket, newest first, with their sizes. Delete markers have none.
 async fn versions(world: &World) -> Vec<(String, Option<u64>)> {
     let view = world.client.read().await.unwrap();
     let (bucket, limit) = (world.bucket, usize::MAX);
@@ -61,20 +61,20 @@ fn shown(versions: &[(&str, Option<u64>)]) -> Vec<(String, Option<u64>)> {
     versions.iter().map(|(key, size)| ((*key).to_owned(), *size)).collect()
 }
 
-/// So long that a midnight, and the walk behind it, have passed.
+/// Sleeps for `count` lifecycle days.
 async fn days(count: u32) {
     tokio::time::sleep(Duration::from_secs(u64::from(DAY_SECONDS * count))).await;
 }
 
 #[test]
-fn objects_go_when_their_days_are_over() {
+fn objects_expire_after_their_days() {
     run(async |world| {
         world.put(Packing::Packed, &[("logs/old", KIB), ("kept", KIB)]).await;
         configure(world, vec![LifecycleRule { expiration: Some(Expiration::Days(3)), ..rule("logs/") }]).await;
         let daemon = daemon(world).await;
         days(2).await;
         world.put(Packing::Packed, &[("logs/young", 2 * KIB)]).await;
-        assert_eq!(versions(world).await.len(), 3, "nothing goes early");
+        assert_eq!(versions(world).await.len(), 3, "nothing expires early");
         days(2).await;
         assert_eq!(versions(world).await, shown(&[("kept", Some(KIB)), ("logs/young", Some(2 * KIB))]));
         days(3).await;
@@ -86,7 +86,7 @@ fn objects_go_when_their_days_are_over() {
 }
 
 #[test]
-fn where_versions_are_kept_they_go_step_by_step() {
+fn versions_expire_in_stages() {
     run(async |world| {
         propose(world, Operation::SetVersioning { id: world.bucket, versioning: Versioning::Enabled }).await;
         for size in 1..=3 {
@@ -98,9 +98,9 @@ fn where_versions_are_kept_they_go_step_by_step() {
         let daemon = daemon(world).await;
         days(3).await;
         let marked = [("a", None), ("a", Some(3)), ("a", Some(2)), ("a", Some(1))];
-        assert_eq!(versions(world).await, shown(&marked), "a marker hides them");
+        assert_eq!(versions(world).await, shown(&marked), "a delete marker was added");
         days(4).await;
-        // The newest of the older ones stays, whatever its age: so the marker is not alone.
+        // The newest noncurrent version is retained regardless of age, so the delete marker stays too.
         assert_eq!(versions(world).await, shown(&marked[..2]));
         configure(
             world,
@@ -118,7 +118,7 @@ fn where_versions_are_kept_they_go_step_by_step() {
 }
 
 #[test]
-fn uploads_that_nobody_completes_are_given_up() {
+fn incomplete_uploads_are_aborted() {
     run(async |world| {
         let begin = |key: &str| Operation::CreateUpload {
             bucket: world.bucket,

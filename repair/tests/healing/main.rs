@@ -1,7 +1,7 @@
-//! The daemon over a real voter, with drives in memory that fail and come back: what is lost is rebuilt or re-encoded to
-//! what fits, what comes back is used again, and whatever happens meanwhile, every object reads as it was written.
+//! Integration tests of the repair daemon on a real metadata node, with in-memory drives that fail and return. Lost
+//! data is rebuilt or re-encoded, returning drives are reused, and every object stays readable throughout.
 
-#![allow(clippy::unwrap_used, reason = "a test says what it expects by failing")]
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod collecting;
 mod compaction;

@@ -1,4 +1,4 @@
-//! One position on its way: cut off at any moment, onto drives that lie, and past a second daemon that slept.
+//! Chunk moves and packing under crashes, drives that drop writes, and concurrent daemons.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -30,13 +30,13 @@ use futures::future::{BoxFuture, join_all};
 use crate::races::{advance, another};
 use crate::world::{World, run};
 
-/// How long a drive may take.
+/// The timeout for a drive request.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// How many times a move is polled before it is cut off: about as often as it waits for anything.
+/// Roughly the number of await points in a move.
 const MOMENTS: usize = 24;
 
-/// Every position on a drive, as a drain would move it.
+/// The relocations that would drain a drive.
 fn leaving(world: &World, drive: u64) -> Vec<Relocation> {
     let of = |(stripe, row): (StripeId, StripeRow)| {
         let there = (0u8..).zip(&row.positions).find(|(_, placed)| placed.drive == DriveId(drive));
@@ -53,7 +53,7 @@ async fn relocate(world: &World, parts: &RepairParts, all: Vec<Relocation>) -> V
 }
 
 #[test]
-fn a_move_that_is_cut_off_anywhere_is_done_again_without_harm() {
+fn interrupted_move_can_be_repeated_safely() {
     let mut cut_off = 0;
     for moment in (0..MOMENTS).step_by(2) {
         run(async |world| {
@@ -64,29 +64,29 @@ fn a_move_that_is_cut_off_anywhere_is_done_again_without_harm() {
             world.declare(&[2], Active, Draining).await;
             let planned = leaving(world, 2);
             {
-                // Dropped where it stands, as by a kill.
+                // Dropping the future simulates a crash.
                 let moving = pin!(relocate(world, &parts, planned.clone()));
                 cut_off += usize::from(advance(moving, moment).await.is_none());
             }
-            // Whatever was proposed before the end may still be on its way.
+            // A proposal made before the crash may still be in flight.
             tokio::time::sleep(Duration::from_secs(1)).await;
             world.read_all().await;
             world.audit();
             let left = leaving(world, 2);
             assert!(relocate(world, &parts, left).await.iter().all(Result::is_ok));
             assert!(leaving(world, 2).is_empty());
-            // The plan of before says what stood there, and that does not stand there any more.
+            // The original plan is stale, so its compare-and-set fails.
             let again = relocate(world, &parts, planned).await;
             assert!(again.iter().all(|moved| matches!(moved, Err(RepairError::Refused(_)))), "{again:?}");
             world.read_all().await;
             parts.client.close().await;
         });
     }
-    assert!(cut_off > 3, "it was cut off in the middle: {cut_off}");
+    assert!(cut_off > 3, "too few runs were interrupted midway: {cut_off}");
 }
 
 #[test]
-fn of_two_that_move_the_same_the_log_believes_the_first() {
+fn only_one_of_two_concurrent_moves_commits() {
     run(async |world| {
         world.add_nodes(2).await;
         world.fill().await;
@@ -94,7 +94,7 @@ fn of_two_that_move_the_same_the_log_believes_the_first() {
         let (one, other) = (world.parts().await, world.parts().await);
         world.declare(&[5], Active, Draining).await;
         let planned = leaving(world, 5);
-        // One sleeps in the middle, and the other one does all of it; then the first goes on as if nothing had happened.
+        // The first mover stalls midway, the second completes, and then the first resumes.
         let (moved, late) = {
             let mut slept = pin!(relocate(world, &one, planned.clone()));
             assert!(advance(slept.as_mut(), 6).await.is_none());
@@ -112,16 +112,16 @@ fn of_two_that_move_the_same_the_log_believes_the_first() {
     });
 }
 
-/// A drive with a fault of its own.
+/// A slow drive that may drop writes.
 #[derive(Debug)]
 struct Odd {
     drive: Arc<dyn ChunkStore>,
-    /// Says that it has stored what it has not, as a disk with a broken cache does.
+    /// Acknowledges writes without storing them, like a disk with a broken cache.
     forgets: bool,
 }
 
 impl Odd {
-    /// Everything takes its time, before it is done and after: wherever somebody is cut off, something is half done.
+    /// Adds a delay before and after an operation, so that an interruption leaves work half done.
     async fn slowly<T>(done: impl Future<Output = T>) -> T {
         tokio::time::sleep(Duration::from_millis(1)).await;
         let done = done.await;
@@ -130,7 +130,7 @@ impl Odd {
     }
 }
 
-/// Has drives answer slowly, and some of them lie.
+/// Makes all drives slow, and the selected ones drop writes.
 fn make_odd(world: &World, forgets: impl Fn(DriveId) -> bool) {
     for id in world.drives.drives.ids() {
         let drive = world.drives.drives.get(id).unwrap();
@@ -172,14 +172,14 @@ impl ChunkStore for Odd {
     }
 }
 
-/// What the log names on a drive.
+/// The positions that the rows place on a drive.
 fn on(world: &World, drive: u64) -> BTreeSet<(StripeId, u8)> {
     let of = |relocation: Relocation| (relocation.stripe, relocation.positions[0].position);
     leaving(world, drive).into_iter().map(of).collect()
 }
 
 #[test]
-fn a_drive_that_lies_gets_nothing_to_keep() {
+fn drive_that_drops_writes_receives_no_positions() {
     run(async |world| {
         world.add_nodes(2).await;
         world.fill().await;
@@ -191,7 +191,7 @@ fn a_drive_that_lies_gets_nothing_to_keep() {
             assert_eq!(daemon.meter.redundancy().stripes_exposed, 0);
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        assert_eq!(on(world, 8), before, "nothing that it did not read back is named");
+        assert_eq!(on(world, 8), before, "no unverified chunk is referenced");
         let progress = daemon.meter.progress();
         assert!(progress.failures > 0 && progress.last_failure.unwrap().contains("does not read back"));
         world.read_all().await;
@@ -200,7 +200,7 @@ fn a_drive_that_lies_gets_nothing_to_keep() {
 }
 
 #[test]
-fn what_readers_report_all_the_time_keeps_no_drive_from_being_drained() {
+fn continuous_fault_reports_do_not_starve_a_drain() {
     run(async |world| {
         world.add_nodes(1).await;
         world.fill().await;
@@ -213,19 +213,19 @@ fn what_readers_report_all_the_time_keeps_no_drive_from_being_drained() {
         world.declare(&[2], Active, Draining).await;
         let drained = async {
             while world.state(2) != Removed {
-                // The chunk is there, as whoever looks finds; meanwhile the next reader has said the same again.
+                // The chunk is intact, but readers keep reporting it.
                 faults.report(stripe, 0, drive, &ChunkError::NotFound(chunk, drive));
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        assert!(tokio::time::timeout(Duration::from_secs(120), drained).await.is_ok(), "nothing moves");
+        assert!(tokio::time::timeout(Duration::from_secs(120), drained).await.is_ok(), "the drain made no progress");
         world.read_all().await;
         daemon.stop().await;
     });
 }
 
 #[test]
-fn a_lost_chunk_is_rebuilt_past_a_drive_that_lies() {
+fn rebuild_skips_drives_that_drop_writes() {
     run(async |world| {
         world.add_nodes(2).await;
         world.put(Packing::Large, &[("large", 900_000)]).await;
@@ -235,7 +235,7 @@ fn a_lost_chunk_is_rebuilt_past_a_drive_that_lies() {
         let parts = world.parts().await;
         let stripes = another(world);
         let mover = Mover::new(&parts, &stripes, PATIENCE).await.unwrap();
-        // Each liar is found out once, and not asked again; the drive that lost the chunk takes it once more.
+        // Each faulty drive fails once and is then excluded. The chunk is rebuilt on its original drive.
         let rebuilt = mover.rebuild(Rebuild { stripe, row: row.clone(), missing: vec![0] }).await;
         assert!(matches!(rebuilt[..], [Ok(_)]), "{rebuilt:?}");
         assert!(parts.meter.progress().failures <= 2, "{:?}", parts.meter.progress());
@@ -245,7 +245,7 @@ fn a_lost_chunk_is_rebuilt_past_a_drive_that_lies() {
     });
 }
 
-/// More small objects than one stripe holds, their bytes in the metadata.
+/// Writes `count` small objects as inline extents.
 pub async fn put_here(world: &World, count: u16) {
     let ticket = world.client.begin_write();
     let puts = (0..count).map(|number| {
@@ -266,7 +266,7 @@ pub async fn put_here(world: &World, count: u16) {
 }
 
 #[test]
-fn a_rewrite_that_is_cut_off_anywhere_is_done_again_without_harm() {
+fn interrupted_packing_can_be_repeated_safely() {
     let mut cut_off = 0;
     for moment in 0..MOMENTS {
         run(async |world| {
@@ -281,16 +281,16 @@ fn a_rewrite_that_is_cut_off_anywhere_is_done_again_without_harm() {
             world.audit();
             while rewrite(&world.stripes, &meter).await.unwrap().chunks > 0 {}
             let left = HereLedgerRow::get(&world.client.read_stale(), &()).unwrap().unwrap_or_default();
-            assert_eq!(left.extents, 1100 - 1024, "once, and only once");
+            assert_eq!(left.extents, 1100 - 1024, "each extent is packed exactly once");
             let bytes: u64 = world.rows().values().map(|row| row.shape.data_bytes()).sum();
             assert!(world.rows().len() == 1 && bytes > 0);
         });
     }
-    assert!(cut_off > 3, "it was cut off in the middle: {cut_off}");
+    assert!(cut_off > 3, "too few runs were interrupted midway: {cut_off}");
 }
 
 #[test]
-fn what_is_packed_is_left_to_no_drive_that_lies() {
+fn packing_skips_drives_that_drop_writes() {
     run(async |world| {
         put_here(world, 1100).await;
         make_odd(world, |drive| drive == DriveId(3));

@@ -1,4 +1,4 @@
-//! What an operator orders holds for whoever repairs, now and later.
+//! Pausing and throttling apply to the current repair leader and its successors.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ pub async fn order(world: &World, order: RepairOrder) {
 }
 
 #[test]
-fn what_is_paused_stays_so_for_the_next_daemon_and_goes_on_when_it_may() {
+fn pause_survives_leader_change_until_resumed() {
     run(async |world| {
         world.add_nodes(1).await;
         world.fill().await;
@@ -25,7 +25,7 @@ fn what_is_paused_stays_so_for_the_next_daemon_and_goes_on_when_it_may() {
         let first = world.daemon().await;
         world.fault(&[2], Some(DriveFault::Unavailable));
         world.declare(&[2], Active, Lost).await;
-        let exposed = world.until(&first, "it is counted all the same", |_, found| found.stripes_exposed > 0).await;
+        let exposed = world.until(&first, "degraded stripes are counted while paused", |_, found| found.stripes_exposed > 0).await;
         first.daemon.stop().await;
 
         let next = world.daemon().await;
@@ -36,14 +36,14 @@ fn what_is_paused_stays_so_for_the_next_daemon_and_goes_on_when_it_may() {
         assert!(rebuild.chunks_left > 0 && rebuild.waits.as_ref().unwrap().contains("resume"), "{rebuild:?}");
 
         order(world, RepairOrder::Pause(false)).await;
-        world.until(&next, "all is sound", |_, found| found.stripes_exposed == 0).await;
+        world.until(&next, "full redundancy", |_, found| found.stripes_exposed == 0).await;
         world.read_all().await;
         next.daemon.stop().await;
     });
 }
 
 #[test]
-fn packing_is_paused_with_the_rest_and_says_what_is_left() {
+fn pause_stops_packing_and_reports_remaining_work() {
     run(async |world| {
         put_here(world, 1100).await;
         order(world, RepairOrder::Pause(true)).await;
@@ -68,14 +68,14 @@ fn packing_is_paused_with_the_rest_and_says_what_is_left() {
 }
 
 #[test]
-fn a_bound_holds_while_a_drive_is_drained_and_a_stop_waits_for_nothing() {
+fn rate_limit_applies_to_drain_and_does_not_delay_shutdown() {
     run(async |world| {
         world.add_nodes(1).await;
         world.fill().await;
         let slowly = RepairOrder::Throttle { bytes_per_second: Some(8 << 10), regardless: true };
         order(world, slowly).await;
         let daemon = world.daemon().await;
-        world.until(&daemon, "a first census", |_, found| found.stripes_exposed == 0).await;
+        world.until(&daemon, "the first scan", |_, found| found.stripes_exposed == 0).await;
         world.declare(&[1], Active, Draining).await;
         let began = tokio::time::Instant::now();
         while world.state(1) != Removed {

@@ -1,4 +1,4 @@
-//! Re-encoding while objects are written over and deleted, and re-encoding that is cut off anywhere.
+//! Re-encoding under concurrent overwrites and deletions, and under crashes.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -18,7 +18,7 @@ use cairn_state_machine::rows::topology::DriveState::{Active, Lost};
 
 use crate::world::{World, run};
 
-/// What a daemon would plan an hour from now.
+/// The plan that a daemon would make an hour from now.
 async fn plan(world: &World) -> Plan {
     let view = world.client.read().await.unwrap();
     let config = RepairConfig::for_dev();
@@ -40,7 +40,7 @@ async fn two_are_lost(world: &mut World) -> Vec<Vec<Reshape>> {
     batches(plan.reshapes)
 }
 
-/// Goes on until nothing is left to be re-encoded.
+/// Re-encodes all remaining stripes and verifies the result.
 async fn finish(world: &World) {
     let two_and_two: Geometry = "2+2".parse().unwrap();
     for batch in batches(plan(world).await.reshapes) {
@@ -52,10 +52,10 @@ async fn finish(world: &World) {
     world.audit();
 }
 
-/// How many times a re-encoding is polled before something happens to it: about as often as it waits for anything.
+/// Roughly the number of await points in a re-encoding.
 pub const MOMENTS: usize = 24;
 
-/// Polls a future so often; what came of it, if it is done by then.
+/// Polls a future up to `polls` more times, and returns its output if it completes.
 pub async fn advance<F: Future>(mut future: Pin<&mut F>, polls: usize) -> Option<F::Output> {
     let mut left = polls;
     std::future::poll_fn(|context| match future.as_mut().poll(context) {
@@ -77,7 +77,7 @@ pub async fn reshape_all(stripes: &Stripes, plan: &[Vec<Reshape>]) {
 }
 
 #[test]
-fn what_is_written_over_or_deleted_meanwhile_stays_so() {
+fn concurrent_overwrites_and_deletes_survive_reshape() {
     let mut overtaken = 0;
     for moment in (0..MOMENTS).step_by(3) {
         run(async |world| {
@@ -100,32 +100,32 @@ fn what_is_written_over_or_deleted_meanwhile_stays_so() {
             finish(world).await;
         });
     }
-    assert!(overtaken > 1, "it was overtaken in the middle");
+    assert!(overtaken > 1, "too few runs overlapped with the writes");
 }
 
-/// A second maker of stripes, as the daemon is beside a gateway.
+/// A second stripe writer, like the daemon's beside a gateway's.
 pub fn another(world: &World) -> Stripes {
     let Stripes { client, pool, drives, reader, clock, .. } = &world.stripes;
     Stripes::new(client.clone(), drives.clone(), pool.clone(), reader.clone(), clock.clone())
 }
 
 #[test]
-fn what_is_cut_off_anywhere_is_done_again_without_harm() {
+fn interrupted_reshape_can_be_repeated_safely() {
     let mut cut_off = 0;
     for moment in (0..MOMENTS).step_by(3) {
         run(async |world| {
             let plan = two_are_lost(world).await;
             {
-                // Dropped where it stands, as by a kill.
+                // Dropping the future simulates a crash.
                 let reshaping = pin!(reshape_all(&world.stripes, &plan));
                 cut_off += usize::from(advance(reshaping, moment).await.is_none());
             }
-            // Whatever was proposed before the end may still be on its way.
+            // A proposal made before the crash may still be in flight.
             tokio::time::sleep(Duration::from_secs(1)).await;
             world.read_all().await;
             world.audit();
             finish(world).await;
-            // The plan of before names stripes that are gone.
+            // The stripes of the original plan no longer exist.
             for batch in &plan {
                 let done = reshape(&world.stripes, batch).await;
                 assert_eq!((done.stripes, done.extents, done.failures.len()), (0, 0, 0));
@@ -133,11 +133,11 @@ fn what_is_cut_off_anywhere_is_done_again_without_harm() {
             world.read_all().await;
         });
     }
-    assert!(cut_off > 1, "it was cut off in the middle");
+    assert!(cut_off > 1, "too few runs were interrupted midway");
 }
 
 #[test]
-fn what_cannot_be_placed_stays_where_it_is() {
+fn failed_placement_leaves_stripes_unchanged() {
     run(async |world| {
         let plan = two_are_lost(world).await;
         let before = world.rows();
@@ -149,7 +149,7 @@ fn what_cannot_be_placed_stays_where_it_is() {
         assert_eq!(world.rows(), before);
         world.fault(&[1], Some(DriveFault::LosesReplies));
         for batch in &plan {
-            assert_eq!(reshape(&world.stripes, batch).await.failures.len(), 1, "nobody said that it is durable");
+            assert_eq!(reshape(&world.stripes, batch).await.failures.len(), 1, "the write was not acknowledged");
         }
         assert_eq!(world.rows(), before);
         world.fault(&[1], None);
@@ -158,12 +158,12 @@ fn what_cannot_be_placed_stays_where_it_is() {
 }
 
 #[test]
-fn one_stripe_that_cannot_be_read_keeps_no_other() {
+fn unreadable_stripe_does_not_block_its_batch() {
     run(async |world| {
         let plan = two_are_lost(world).await;
         let planned: Vec<&Reshape> = plan.iter().flatten().collect();
         let (stripe, row) = (planned[4].stripe, &planned[4].row);
-        // One chunk more than it survives, on whatever drive still answers.
+        // Lose one more chunk than the stripe tolerates.
         let answering = |drive: u64| drive != 2 && drive != 3;
         let (position, placed) = (0u8..).zip(&row.positions).find(|(_, placed)| answering(placed.drive.0)).unwrap();
         assert!(world.drives.drive(placed.drive).lose(row.chunk(stripe, position).unwrap()));
@@ -178,7 +178,7 @@ fn one_stripe_that_cannot_be_read_keeps_no_other() {
     });
 }
 
-/// The drives are back and active again, and the one stripe that was left is sound enough.
+/// Reactivates the drives, which makes the remaining stripe readable.
 async fn finish_after_return(world: &World) {
     world.declare(&[2, 3], Lost, Active).await;
     world.read_all().await;

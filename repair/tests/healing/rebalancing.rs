@@ -1,4 +1,4 @@
-//! A drive more takes its share of what there is, when somebody asks for that.
+//! Rebalancing moves a new drive's share of the data to it, on request.
 
 use std::time::Duration;
 
@@ -25,19 +25,19 @@ fn held(world: &World, drive: u64) -> usize {
 }
 
 #[test]
-fn a_new_drive_takes_its_share_once_and_the_wish_ends() {
+fn rebalance_fills_new_drive_and_then_stops() {
     run(async |world| {
         world.fill().await;
         let daemon = world.daemon().await;
-        world.until(&daemon, "a first census", |_, found| found.stripes_exposed == 0).await;
+        world.until(&daemon, "the first scan", |_, found| found.stripes_exposed == 0).await;
         world.add_nodes(1).await;
         tokio::time::sleep(Duration::from_secs(30)).await;
-        assert_eq!(held(world, 7), 0, "nobody has asked");
+        assert_eq!(held(world, 7), 0, "rebalancing was not requested");
         let plan = rebalance::plan(&world.client, &world.drives.drives, None).await.unwrap();
         assert!(plan.moving.chunks > 0 && plan.moving.chunks < plan.all.chunks / 3, "{plan:?}");
         assert_eq!(plan.drives[&DriveId(7)].gains, plan.moving.bytes, "only the new one gains");
 
-        // Nothing moves while a drive does not answer: where the ring would put data may be another place in a moment.
+        // Nothing moves while a drive is unresponsive, because the ring's placement may be about to change.
         world.fault(&[3], Some(DriveFault::Unavailable));
         order(world, RepairOrder::Rebalance).await;
         tokio::time::sleep(Duration::from_secs(8)).await;
@@ -59,7 +59,7 @@ fn a_new_drive_takes_its_share_once_and_the_wish_ends() {
 }
 
 #[test]
-fn whoever_stops_it_leaves_data_where_it_is() {
+fn stopped_rebalance_moves_no_more_data() {
     run(async |world| {
         world.fill().await;
         world.add_nodes(2).await;

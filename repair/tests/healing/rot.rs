@@ -1,4 +1,4 @@
-//! Chunks that are wrong on a drive that lists them: whoever finds one, it is rebuilt, and not forgotten before.
+//! Corrupt chunks are rebuilt whichever node finds them, and are tracked until then.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use futures::future::BoxFuture;
 use crate::orders::order;
 use crate::world::{Daemon, NODE, World, run};
 
-/// The way to the daemon that leads, while there is one; and which nodes cannot be reached.
+/// Fake peers: the leader's damage table, if it is reachable, and the nodes that are unreachable.
 #[derive(Debug, Default)]
 struct Way(Mutex<Option<Arc<Damage>>>, Vec<NodeId>);
 
@@ -40,7 +40,7 @@ impl Elsewhere for Way {
     }
 }
 
-/// A daemon, where readers beside it report, and what it knows.
+/// Starts a daemon and returns it with its fault queue and damage table.
 async fn daemon(world: &World, way: Option<Arc<Way>>) -> (Daemon, Arc<FaultQueue>, Arc<Damage>) {
     let mut parts = world.parts().await;
     parts.elsewhere = way.map(|way| way as Arc<dyn Elsewhere>);
@@ -54,12 +54,12 @@ async fn daemon(world: &World, way: Option<Arc<Way>>) -> (Daemon, Arc<FaultQueue
         elsewhere: parts.elsewhere.clone(),
     };
     let (faults, damage) = (parts.faults.clone(), parts.damage.clone());
-    // It ends with the runtime.
+    // The tasks end with the runtime.
     Reporting::start(reporting, config.retry_delay);
     (Daemon { meter, daemon: RepairDaemon::start(parts, config) }, faults, damage)
 }
 
-/// A chunk rots, and a reader tells this daemon.
+/// Corrupts a chunk and reports it to `faults`.
 fn rot(world: &World, told: &FaultQueue) -> (StripeId, PlacedChunk) {
     let (stripe, row) = world.rows().pop_first().unwrap();
     let (chunk, drive) = (row.chunk(stripe, 0).unwrap(), row.positions[0].drive);
@@ -68,7 +68,7 @@ fn rot(world: &World, told: &FaultQueue) -> (StripeId, PlacedChunk) {
     (stripe, row.positions[0])
 }
 
-/// Whether the log names another chunk in its place within this time.
+/// Whether the chunk is replaced within the given time.
 async fn rebuilt(world: &World, (stripe, rotten): (StripeId, PlacedChunk), within: Duration) -> bool {
     let other = async {
         while world.rows()[&stripe].positions[0] == rotten {
@@ -81,15 +81,15 @@ async fn rebuilt(world: &World, (stripe, rotten): (StripeId, PlacedChunk), withi
 const SOON: Duration = Duration::from_secs(30);
 
 #[test]
-fn what_a_daemon_finds_that_does_not_lead_is_rebuilt_by_the_one_that_does() {
+fn damage_found_by_follower_is_rebuilt_by_leader() {
     run(async |world| {
         world.fill().await;
         let (leader, _, damage) = daemon(world, None).await;
-        world.until(&leader, "a first census", |_, found| found.stripes_exposed == 0).await;
+        world.until(&leader, "the first scan", |_, found| found.stripes_exposed == 0).await;
         let way = Arc::new(Way::default());
         let (other, readers, _) = daemon(world, Some(way.clone())).await;
         let rotten = rot(world, &readers);
-        assert!(!rebuilt(world, rotten, SOON).await, "nobody can be told");
+        assert!(!rebuilt(world, rotten, SOON).await, "the leader is unreachable");
         *way.0.lock().unwrap() = Some(damage);
         assert!(rebuilt(world, rotten, SOON).await, "{:?}", leader.meter);
         assert!(matches!(other.meter.leadership(), Leadership::Following(_)));
@@ -100,16 +100,16 @@ fn what_a_daemon_finds_that_does_not_lead_is_rebuilt_by_the_one_that_does() {
 }
 
 #[test]
-fn what_was_told_to_a_daemon_that_ended_is_not_forgotten() {
+fn damage_survives_leader_change() {
     run(async |world| {
         world.fill().await;
-        // It takes note, and does nothing about it before it ends.
+        // The leader records the damage but stops before repairing it.
         order(world, RepairOrder::Pause(true)).await;
         let (leader, _, damage) = daemon(world, None).await;
-        world.until(&leader, "a first census", |_, found| found.stripes_exposed == 0).await;
+        world.until(&leader, "the first scan", |_, found| found.stripes_exposed == 0).await;
         let (other, readers, _) = daemon(world, Some(Arc::new(Way(Mutex::new(Some(damage)), Vec::new())))).await;
         let rotten = rot(world, &readers);
-        world.until(&leader, "it knows", |_, found| found.stripes_exposed == 1).await;
+        world.until(&leader, "the leader has the report", |_, found| found.stripes_exposed == 1).await;
         leader.daemon.stop().await;
         order(world, RepairOrder::Pause(false)).await;
         assert!(rebuilt(world, rotten, SOON).await, "{:?}", other.meter);
@@ -119,14 +119,14 @@ fn what_was_told_to_a_daemon_that_ended_is_not_forgotten() {
 }
 
 #[test]
-fn what_is_found_while_nothing_may_move_is_rebuilt_afterwards() {
+fn damage_found_while_paused_is_rebuilt_after_resume() {
     run(async |world| {
         world.fill().await;
         order(world, RepairOrder::Pause(true)).await;
         let (daemon, readers, _) = daemon(world, None).await;
         let rotten = rot(world, &readers);
         assert!(!rebuilt(world, rotten, 4 * SOON).await);
-        assert_eq!(daemon.meter.redundancy().stripes_exposed, 1, "it is said for as long as it is so");
+        assert_eq!(daemon.meter.redundancy().stripes_exposed, 1, "the stripe stays reported as degraded");
         order(world, RepairOrder::Pause(false)).await;
         assert!(rebuilt(world, rotten, SOON).await, "{:?}", daemon.meter);
         world.read_all().await;
@@ -135,7 +135,7 @@ fn what_is_found_while_nothing_may_move_is_rebuilt_afterwards() {
 }
 
 #[test]
-fn only_what_is_gone_or_wrong_is_damage() {
+fn only_missing_or_corrupt_chunks_count_as_damage() {
     run(async |world| {
         world.put(Packing::Large, &[("large", 900_000)]).await;
         order(world, RepairOrder::Pause(true)).await;
@@ -155,19 +155,19 @@ fn only_what_is_gone_or_wrong_is_damage() {
         };
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!(known(world).await, [0, 1]);
-        // A drive that answers again is asked for what was reported of it meanwhile.
+        // Pending reports are verified when the drive responds again.
         let (drive, chunk) = (world.drives.drive(at(2).0), at(2).1);
         let hidden = ChunkName { position: 9, ..chunk };
         assert!(drive.misdirect(chunk, hidden) && drive.lose(chunk));
         world.fault(&[at(2).0.0, at(3).0.0], None);
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!(known(world).await, [0, 1, 2]);
-        // What is there again is no damage, once somebody has looked.
+        // A chunk that reappears is cleared at the next recheck.
         assert!(drive.misdirect(hidden, chunk));
         tokio::time::sleep(Duration::from_secs(700)).await;
         assert_eq!(known(world).await, [0, 1]);
         order(world, RepairOrder::Pause(false)).await;
-        world.until(&daemon, "all is sound", |_, found| found.stripes_exposed == 0).await;
+        world.until(&daemon, "full redundancy", |_, found| found.stripes_exposed == 0).await;
         assert!(known(world).await.is_empty());
         world.read_all().await;
         daemon.daemon.stop().await;
@@ -175,17 +175,17 @@ fn only_what_is_gone_or_wrong_is_damage() {
 }
 
 #[test]
-fn a_drive_that_only_the_leader_cannot_reach_is_not_given_up() {
+fn drive_unreachable_only_from_leader_is_not_lost() {
     run(async |world| {
         world.add_nodes(1).await;
         world.fill().await;
         let (first, ..) = daemon(world, Some(Arc::new(Way(Mutex::default(), vec![NodeId(3)])))).await;
-        world.until(&first, "a first census", |_, found| found.stripes_exposed == 0).await;
+        world.until(&first, "the first scan", |_, found| found.stripes_exposed == 0).await;
         let away = world.drives.drives.remove(DriveId(3)).unwrap();
         tokio::time::sleep(4 * SOON).await;
-        assert_eq!(world.state(3), DriveState::Active, "nobody here knows how it is");
+        assert_eq!(world.state(3), DriveState::Active, "the drive's health is unknown");
         first.daemon.stop().await;
-        // A node that answers, and does not have it.
+        // Now the node is reachable but does not have the drive.
         let (next, ..) = daemon(world, Some(Arc::default())).await;
         world
             .until(&next, "rebuilt", |world, found| found.stripes_exposed == 0 && world.state(3) != DriveState::Active)

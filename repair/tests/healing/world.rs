@@ -1,5 +1,4 @@
-//! Six nodes with a drive in memory each, of which one runs: objects that are written and read beside the daemon, and time that stands still
-//! unless everyone waits.
+//! The test cluster: six nodes with one in-memory drive each, of which only the first runs, on simulated time.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -36,15 +35,15 @@ use tokio::time::Instant;
 /// The node that runs.
 pub const NODE: NodeId = NodeId(1);
 
-/// All nodes; each has the drive with its own number.
+/// Number of nodes. Each has one drive with the same number.
 const NODES: u64 = 6;
 
 const LOG_DRIVES: u64 = 4;
 
-/// How long healing may take, in simulated time.
+/// Timeout for repair, in simulated time.
 const HEALING: Duration = Duration::from_secs(120);
 
-/// Time that stands still unless everyone waits.
+/// A clock that follows tokio's paused time.
 #[derive(Debug)]
 pub struct PausedClock(Instant);
 
@@ -58,23 +57,23 @@ impl Clock for PausedClock {
     }
 }
 
-/// All of it.
+/// The test cluster.
 pub struct World {
     pub drives: MemoryDrives,
     pub client: Client,
     pub stripes: Stripes,
     pub clock: Arc<dyn Clock>,
     pub bucket: BucketId,
-    /// What must be read back.
+    /// The expected contents of the bucket.
     pub objects: BTreeMap<String, Bytes>,
-    /// What the daemons are told of nodes.
+    /// The node liveness that the daemons see.
     pub standings: follow::Sender<Standings>,
     written: u64,
     pub node: MetadataNode,
     _files: FaultyFiles,
 }
 
-/// A daemon and what it shows.
+/// A daemon and its status.
 pub struct Daemon {
     pub meter: Meter,
     pub daemon: RepairDaemon,
@@ -121,7 +120,7 @@ impl World {
         Self { drives, client, stripes, clock, bucket, objects, standings, written: 0, node, _files: files }
     }
 
-    /// More nodes join, each with a drive with its own number.
+    /// Adds nodes with one drive each.
     pub async fn add_nodes(&mut self, count: u64) {
         for _ in 0..count {
             let number = self.drives.each.len() as u64 + 1;
@@ -134,7 +133,7 @@ impl World {
         }
     }
 
-    /// What a daemon is made of, with a session of its own.
+    /// The dependencies for a daemon, with a new session.
     pub async fn parts(&self) -> RepairParts {
         RepairParts {
             client: self.node.client(SessionKind::Repair).await.unwrap(),
@@ -150,14 +149,14 @@ impl World {
         }
     }
 
-    /// A daemon with a session of its own.
+    /// Starts a daemon.
     pub async fn daemon(&self) -> Daemon {
         let parts = self.parts().await;
         let meter = parts.meter.clone();
         Daemon { meter, daemon: RepairDaemon::start(parts, RepairConfig::for_dev()) }
     }
 
-    /// Writes objects, as a flush of a gateway does: together in one stripe.
+    /// Writes objects together in one stripe, as a gateway does.
     pub async fn put(&mut self, packing: Packing, named: &[(&str, u64)]) {
         let bodies: Vec<Bytes> = named.iter().map(|(_, length)| self.body(*length)).collect();
         let pending: Vec<PendingExtent> = named
@@ -188,7 +187,7 @@ impl World {
         self.objects.extend(named.iter().map(|(key, _)| (*key).to_owned()).zip(bodies));
     }
 
-    /// Some of everything: packed, alone and large.
+    /// Writes a mix of packed and large objects.
     pub async fn fill(&mut self) {
         let names: Vec<String> = (0..60).map(|n| format!("small-{n}")).collect();
         for some in names.chunks(5) {
@@ -227,17 +226,17 @@ impl World {
             let (_, content) = row.object().unwrap();
             let mut found = Vec::new();
             for located in query::locate(&view, content, 0..expected.len() as u64, usize::MAX).unwrap() {
-                let LocatedPlace::Stripe { id, row, offset } = located.place else { panic!("{key} stands here") };
+                let LocatedPlace::Stripe { id, row, offset } = located.place else { panic!("{key} is inline") };
                 let range = offset..offset + u64::from(located.length);
                 for part in self.stripes.reader.read(&places(id, &row), range).await.unwrap() {
                     found.extend_from_slice(&part);
                 }
             }
-            assert!(found == *expected, "{key} does not read as it was written");
+            assert!(found == *expected, "{key} differs from what was written");
         }
     }
 
-    /// Every stripe that the log knows.
+    /// All stripe rows.
     pub fn rows(&self) -> BTreeMap<StripeId, StripeRow> {
         let mut found = BTreeMap::new();
         let view = self.client.read_stale();
@@ -249,7 +248,7 @@ impl World {
         found
     }
 
-    /// The geometries of all stripes.
+    /// The number of stripes of each geometry.
     pub fn geometries(&self) -> BTreeMap<String, usize> {
         let mut found = BTreeMap::new();
         for row in self.rows().values() {
@@ -258,14 +257,14 @@ impl World {
         found
     }
 
-    /// Drives stop answering, or begin again.
+    /// Sets or clears a fault on drives.
     pub fn fault(&self, drives: &[u64], fault: Option<DriveFault>) {
         for &drive in drives {
             self.drives.drive(DriveId(drive)).set_fault(fault);
         }
     }
 
-    /// What is thought of nodes from now on.
+    /// Sets the liveness of nodes.
     pub fn nodes(&self, nodes: &[u64], standing: NodeStanding) {
         self.standings.change(|standings| {
             standings.extend(nodes.iter().map(|&node| (NodeId(node), standing)));
@@ -273,7 +272,7 @@ impl World {
         });
     }
 
-    /// The log is told of drives what an operator would tell it.
+    /// Changes the state of drives, as an operator would.
     pub async fn declare(&self, drives: &[u64], from: DriveState, to: DriveState) {
         let change = |&drive: &u64| Operation::SetDriveState { drive: DriveId(drive), from, to };
         let outcomes = self.client.propose(drives.iter().map(change).collect()).await.unwrap();
@@ -284,7 +283,7 @@ impl World {
         cairn_repair::census::drive_states(&self.client.read_stale()).unwrap()[&DriveId(drive)].state
     }
 
-    /// Waits until a daemon's meter is as it should be.
+    /// Waits until a daemon's redundancy status satisfies `holds`.
     pub async fn until(&self, daemon: &Daemon, what: &str, holds: impl Fn(&Self, &Redundancy) -> bool) -> Redundancy {
         let began = Instant::now();
         while began.elapsed() < HEALING {
@@ -297,7 +296,7 @@ impl World {
         panic!("{what}: {:#?} {:#?} {:?}", daemon.meter.redundancy(), daemon.meter.progress(), self.geometries());
     }
 
-    /// The rows keep every invariant that has a checker.
+    /// Checks all row invariants.
     pub fn audit(&self) {
         let findings = cairn_state_machine::check::check(&self.client.read_stale()).unwrap();
         assert!(findings.is_empty(), "{findings:#?}");
@@ -329,7 +328,7 @@ fn drive_of(node: u64) -> Vec<NewDrive> {
     vec![NewDrive { id: DriveId(node), weight: 1, label: String::new() }]
 }
 
-/// A real voter: its log on three of four simulated drives that are not those of the data.
+/// Starts a real metadata node, with its log on three of four simulated drives that hold no object data.
 async fn voter(clock: Arc<dyn Clock>) -> (MetadataNode, FaultyFiles) {
     let faulty = FaultyFiles::new(1, FaultPlan::default());
     let files = faulty.shared();

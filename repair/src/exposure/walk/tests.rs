@@ -1,4 +1,4 @@
-//! A walk in steps of any length, written down between them, sees what a whole one sees.
+//! A walk gives the same result for any step size, and when resumed from a token after each step.
 
 use cairn_core::{DriveId, ExtentId, LogIndex, SessionId, VersionId, WallTime, WriteId};
 use cairn_state_machine::MapRows;
@@ -17,7 +17,7 @@ fn write(counter: u64) -> WriteId {
     WriteId { session: SessionId(1), counter }
 }
 
-/// An extent of 100 bytes in a stripe, or in the metadata.
+/// An extent of 100 bytes, in a stripe or inline.
 fn extent(rows: &mut MapRows, counter: u64, stripe: Option<StripeId>) -> ExtentRange {
     let id = ExtentId { write: write(counter), ordinal: 0 };
     let bytes = vec![7; 100];
@@ -88,7 +88,7 @@ fn world() -> MapRows {
 
 type Found = Vec<(u64, String, bool, Standing)>;
 
-/// All that a walk sees in steps of so many lookups, written down and read again behind each.
+/// Runs a whole walk, passing it through its token after each step.
 fn walked(rows: &MapRows, away: &Away, bucket: Option<BucketId>, lookups: usize, one_by_one: bool) -> Found {
     let (mut found, mut walk, mut steps) = (Found::new(), Walk::over(bucket), 0);
     loop {
@@ -100,13 +100,13 @@ fn walked(rows: &MapRows, away: &Away, bucket: Option<BucketId>, lookups: usize,
             return found;
         }
         steps += 1;
-        assert!(steps < 10_000, "a step goes on");
+        assert!(steps < 10_000, "each step must make progress");
         walk = walk.to_string().parse().unwrap();
     }
 }
 
 #[test]
-fn every_version_is_seen_once_whatever_the_steps() {
+fn every_version_is_visited_once_for_any_step_size() {
     let rows = world();
     let mut away = Away::default();
     away.given_up(DriveId(4), WallTime(1));
@@ -133,7 +133,7 @@ fn every_version_is_seen_once_whatever_the_steps() {
             assert_eq!(walked(&rows, &away, Some(BucketId(bucket << 16)), lookups, false), own);
         }
     }
-    // With the third drive given up as well, what could not be read is lost.
+    // Once the third drive is lost too, the unreachable objects are lost.
     away = Away::default();
     [4, 5, 6].into_iter().for_each(|drive| away.given_up(DriveId(drive), WallTime(1)));
     let lost = walked(&rows, &away, None, 50, false).into_iter().filter(|(.., standing)| *standing == Standing::Lost);
@@ -141,7 +141,7 @@ fn every_version_is_seen_once_whatever_the_steps() {
 }
 
 #[test]
-fn what_was_begun_and_deleted_is_not_taken_for_the_next() {
+fn progress_in_deleted_object_does_not_carry_over() {
     let mut rows = world();
     let mut away = Away::default();
     [4, 5, 6].into_iter().for_each(|drive| away.given_up(DriveId(drive), WallTime(1)));
@@ -165,7 +165,7 @@ fn what_was_begun_and_deleted_is_not_taken_for_the_next() {
 }
 
 #[test]
-fn foreign_places_are_refused() {
+fn invalid_tokens_are_rejected() {
     for text in
         ["", ".", "...", ".20.0", ".10.0.w", ".2.0.w", "zz.20.0.w", ".20.0.x", ".20.0.w.", "1.20.0.w", ".2é.0.w"]
     {

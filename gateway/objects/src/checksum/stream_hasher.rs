@@ -1,0 +1,116 @@
+//! Computes the digests of a streamed body concurrently with its write.
+//!
+//! A CRC is updated as each piece arrives, which costs no more than loading the bytes again later. MD5 is computed per
+//! extent by the lane scheduler, and any other checksum runs in parallel on the coding pool.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_md5::Md5;
+use cairn_state_machine::rows::object::ChecksumKind;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, OptionFuture, ready};
+use tokio_util::sync::CancellationToken;
+
+use crate::checksum::lane_scheduler::ScheduledStream;
+use crate::checksum::{ChecksumHasher, Digests, ExpectedDigests};
+
+/// Hashes one body. Every byte must be passed first to [`Self::observe`] and then to [`Self::add`].
+pub struct StreamHasher {
+    member: Arc<ScheduledStream>,
+    kind: ChecksumKind,
+    crc: Option<ChecksumHasher>,
+    /// The state after the last added extent. Awaiting it marks the digest as needed.
+    slow: BoxFuture<'static, Slow>,
+}
+
+/// MD5, and the checksum unless it is a CRC.
+type Slow = (Md5, Option<ChecksumHasher>);
+
+impl StreamHasher {
+    /// Uses the algorithm that the client requested, or the default.
+    pub fn new(expected_digests: &ExpectedDigests, member: Arc<ScheduledStream>) -> Self {
+        let kind = expected_digests.kind();
+        let (crc, other) = match ChecksumHasher::new(kind) {
+            crc @ ChecksumHasher::Crc(..) => (Some(crc), None),
+            other => (None, Some(other)),
+        };
+        Self { member, kind, crc, slow: ready((Md5::default(), other)).boxed() }
+    }
+
+    /// Updates the CRC with bytes that have just arrived.
+    pub fn observe(&mut self, piece: &[u8]) {
+        if let Some(crc) = &mut self.crc {
+            crc.update(piece);
+        }
+    }
+
+    /// Waits for the previous extent and starts hashing this one. `memory` is held until it is hashed. Cancelling
+    /// `needed` ends the wait for a full batch.
+    pub async fn add(self, extent: Bytes, memory: impl Send + 'static, needed: CancellationToken) -> Self {
+        let ((md5, other), member, hurried) = (self.slow.await, Arc::clone(&self.member), needed.clone());
+        let hashed = tokio::spawn(async move {
+            let other = OptionFuture::from(other.map(|mut other| {
+                let extent = extent.clone();
+                member.pool().run(extent.len(), move || {
+                    other.update(&extent);
+                    other
+                })
+            }));
+            let slow = tokio::join!(member.update(md5, extent, hurried), other);
+            drop(memory);
+            slow
+        });
+        let slow = async move {
+            needed.cancel();
+            match hashed.await.map_err(tokio::task::JoinError::try_into_panic) {
+                Ok(slow) => slow,
+                Err(Ok(panic)) => std::panic::resume_unwind(panic),
+                // The runtime is shutting down and will drop this task.
+                Err(Err(_)) => std::future::pending().await,
+            }
+        };
+        Self { slow: slow.boxed(), ..self }
+    }
+
+    /// Waits for the last extent and returns the digests.
+    pub async fn finish(self) -> Digests {
+        let (md5, other) = self.slow.await;
+        let checksum = self.crc.or(other).expect("exactly one checksum hasher is set");
+        Digests { md5: md5.finish(), checksum: (self.kind, checksum.finish()) }
+    }
+}
+
+impl core::fmt::Debug for StreamHasher {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        write!(f, "StreamHasher({:?})", self.kind)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_erasure::CodingPool;
+
+    use super::*;
+    use crate::checksum::lane_scheduler::LaneScheduler;
+    use crate::checksum::{BodyHasher, KINDS};
+
+    #[tokio::test]
+    async fn streamed_digests_match_buffered_when_other_streams_are_idle() {
+        let body: Bytes = (0..250_007u32).map(|at| (at % 251) as u8).collect();
+        let together = LaneScheduler::new(CodingPool::per_core());
+        let _silent: Vec<ScheduledStream> = (0..8).map(|_| together.join()).collect();
+        for (kind, ..) in KINDS {
+            let (expected_digests, memory) = (ExpectedDigests::default().with_default_kind(kind), Arc::new(()));
+            let mut streamed = StreamHasher::new(&expected_digests, Arc::new(together.join()));
+            for extent in body.chunks(100_003) {
+                extent.chunks(7_001).for_each(|piece| streamed.observe(piece));
+                streamed = streamed.add(body.slice_ref(extent), memory.clone(), CancellationToken::new()).await;
+                assert_eq!(Arc::strong_count(&memory), 2, "only the pending extent holds memory");
+            }
+            let mut whole = BodyHasher::new(&expected_digests);
+            whole.update(&body);
+            assert_eq!(streamed.finish().await, whole.finish());
+        }
+    }
+}

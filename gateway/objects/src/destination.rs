@@ -1,0 +1,104 @@
+//! The destination of a write, and the metadata entry (object or part) that the write creates.
+
+use std::sync::Arc;
+
+use cairn_core::{BucketId, DataKey, ObjectKey, SessionId};
+use cairn_state_machine::FUNCTION_NEVER_RAISED;
+use cairn_state_machine::operation::{Conditions, Guard, NewContent, Operation};
+use cairn_state_machine::rows::acl::Acl;
+use cairn_state_machine::rows::object::{Attributes, Checksum, Etag};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::upload::UploadId;
+use futures::future::BoxFuture;
+
+use crate::error::ObjectError;
+
+/// The parameters of a write that are known before its body arrives.
+#[derive(Debug, Clone)]
+pub struct Destination {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The key.
+    pub key: ObjectKey,
+    /// The requested storage profile.
+    pub profile: ProfileId,
+    /// The part number, for a multipart upload.
+    pub part: Option<u16>,
+    /// The data key, or `None` to store plaintext.
+    pub cipher: Option<DataKey>,
+    /// The approximate size of the operation in the log, excluding the key and the fixed overhead.
+    pub weight: usize,
+    /// The precondition of the commit.
+    pub guard: Guard,
+    /// The new object's ACL, which depends on the same bucket configuration as the guard. Parts have none.
+    pub acl: Option<Acl>,
+}
+
+/// The caller's authorization of a write (ADR 0055).
+///
+/// The state machine refuses a write whose [`Guard`] is stale. The store then calls this trait and repeats the commit, without
+/// receiving the body again.
+pub trait Reauthorize: Send {
+    /// Authorizes the write again, and updates the guard and the ACL of its destination.
+    fn reauthorize<'a>(&'a mut self, to: &'a mut Destination) -> BoxFuture<'a, Result<(), ObjectError>>;
+    /// Returns a copy for a commit that may outlive its caller.
+    fn to_boxed(&self) -> Box<dyn Reauthorize>;
+}
+
+/// Builds the entry from the length, ETag and checksum of the received body.
+pub type EntryBuilder = Arc<dyn Fn(u64, Etag, Option<Checksum>) -> NewEntry + Send + Sync>;
+
+/// The metadata of a write, known once its body has been received.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "the large variant is the common one; boxing it would add an allocation to each PUT"
+)]
+#[derive(Debug, Clone)]
+pub enum NewEntry {
+    /// An object.
+    Object {
+        /// The object's attributes.
+        attributes: Attributes,
+        /// The client's preconditions.
+        conditions: Conditions,
+    },
+    /// A part of an upload.
+    Part {
+        /// The upload.
+        upload: UploadId,
+        /// The part's number.
+        number: u16,
+        /// The size in bytes.
+        size: u64,
+        /// The part's ETag.
+        md5: [u8; 16],
+        /// The checksum that was verified.
+        checksum: Option<Checksum>,
+    },
+}
+
+impl NewEntry {
+    /// The first state machine version that supports this entry.
+    pub fn since(&self) -> u8 {
+        match self {
+            Self::Object { attributes, .. } => attributes.since(),
+            Self::Part { checksum, .. } => {
+                checksum.as_ref().map_or(FUNCTION_NEVER_RAISED, |checksum| checksum.kind.since())
+            }
+        }
+    }
+
+    /// Builds the operation that commits this entry.
+    pub fn operation(self, to: Destination, content: NewContent, session: SessionId) -> Operation {
+        let Destination { bucket, key, guard, acl, .. } = to;
+        guard.protect(match self {
+            Self::Object { attributes, conditions } => {
+                let attributes = Attributes { acl, ..attributes };
+                Operation::PutObject { bucket, key, attributes, content, conditions, session }
+            }
+            Self::Part { upload, number, size, md5, checksum } => {
+                Operation::PutPart { bucket, key, upload, number, size, md5, checksum, content, session }
+            }
+        })
+    }
+}

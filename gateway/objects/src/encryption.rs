@@ -1,0 +1,213 @@
+//! Encryption at rest: generates the data key of an object, wraps it with a master key or a customer key, and unwraps it.
+//!
+//! ```text
+//! encryption mode -> new data key -+-> wrapped, in the row of the version or upload
+//!                                  +-> encrypts the extents
+//! row -> unwrapped with the customer key or a master key -> decrypts the extents, after all integrity checks
+//! ```
+//! Drives, the log and repair see only ciphertext and wrapped keys.
+
+pub mod digests;
+pub mod keys;
+
+use std::sync::Arc;
+
+use cairn_core::{BucketId, DataKey, Entropy};
+use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
+use cairn_state_machine::rows::encryption::{DefaultEncryption, Encryption, KeyHolder};
+use cairn_state_machine::{Row, RowError, RowSource};
+
+use self::keys::{MasterKey, MasterKeys, WrappingKey};
+use crate::error::ObjectError;
+
+/// A data key in plain and in wrapped form.
+#[derive(Debug, Clone)]
+pub struct WrappedDataKey {
+    /// The key that encrypts the extents.
+    pub data: DataKey,
+    /// The wrapped key, as stored in metadata.
+    pub encryption: Encryption,
+    /// The values of the response headers.
+    pub status: EncryptionStatus,
+}
+
+impl WrappedDataKey {
+    /// Splits an optional key into its fields. All three are empty for an unencrypted object.
+    pub fn parts(sealed: Option<Self>) -> (Option<DataKey>, Option<Encryption>, EncryptionStatus) {
+        match sealed {
+            None => (None, None, EncryptionStatus::default()),
+            Some(Self { data, encryption, status }) => (Some(data), Some(encryption), status),
+        }
+    }
+}
+
+/// Generates, wraps and unwraps data keys.
+#[derive(Debug)]
+pub struct KeyManager {
+    masters: MasterKeys,
+    entropy: Arc<dyn Entropy>,
+}
+
+impl KeyManager {
+    /// Creates a manager for this node's master keys.
+    pub fn new(masters: MasterKeys, entropy: Arc<dyn Entropy>) -> Self {
+        Self { masters, entropy }
+    }
+
+    /// Generates a data key and wraps it according to `mode`.
+    pub fn generate(&self, mode: &EncryptionMode) -> Result<WrappedDataKey, EncryptionError> {
+        self.wrap(mode, DataKey::draw(&*self.entropy))
+    }
+
+    /// Wraps an existing data key. Two objects can share extents by wrapping the same data key in different ways.
+    pub fn wrap(&self, mode: &EncryptionMode, data: DataKey) -> Result<WrappedDataKey, EncryptionError> {
+        let (holder, master) = match mode {
+            EncryptionMode::Customer(key) => {
+                let sealed = key.wrapping.wrap(&data, &*self.entropy).into();
+                let encryption = Encryption { holder: KeyHolder::Customer, master: None, sealed };
+                let status = EncryptionStatus::new(Some(&encryption), Some(key));
+                return Ok(WrappedDataKey { data, encryption, status });
+            }
+            EncryptionMode::Server => (KeyHolder::Server, self.first()?),
+            EncryptionMode::Named(None) => (KeyHolder::Named, self.first()?),
+            EncryptionMode::Named(Some(id)) => {
+                self.first()?;
+                let name = master_key_name(id);
+                (
+                    KeyHolder::Named,
+                    self.masters.named(name).ok_or_else(|| EncryptionError::UnknownMasterKey(name.to_owned()))?,
+                )
+            }
+        };
+        let sealed = master.wrapping.wrap(&data, &*self.entropy).into();
+        let encryption = Encryption { holder, master: Some(master.name.clone()), sealed };
+        let status = EncryptionStatus::new(Some(&encryption), None);
+        Ok(WrappedDataKey { data, encryption, status })
+    }
+
+    /// The default master key. Without master keys, only SSE-C is available.
+    pub fn first(&self) -> Result<&MasterKey, EncryptionError> {
+        self.masters.first().ok_or(EncryptionError::NoMasterKeys)
+    }
+
+    /// Unwraps the data key of an object, given the request's customer key. Returns `None` for an unencrypted object.
+    pub fn unwrap_key(
+        &self,
+        encryption: Option<&Encryption>,
+        sent: Option<&CustomerKey>,
+    ) -> Result<Option<DataKey>, ObjectError> {
+        let Some(encryption) = encryption else {
+            return if sent.is_none() { Ok(None) } else { Err(EncryptionError::CustomerKeyNotApplicable.into()) };
+        };
+        let data = match (&encryption.master, sent) {
+            (None, None) => return Err(EncryptionError::CustomerKeyRequired.into()),
+            (None, Some(key)) => {
+                key.wrapping.unwrap_key(&encryption.sealed).ok_or(EncryptionError::WrongCustomerKey)?
+            }
+            (Some(_), Some(_)) => return Err(EncryptionError::CustomerKeyNotApplicable.into()),
+            (Some(name), None) => {
+                let opened = self.masters.named(name).and_then(|master| master.wrapping.unwrap_key(&encryption.sealed));
+                opened.ok_or_else(|| ObjectError::NoMasterKey { name: name.clone() })?
+            }
+        };
+        Ok(Some(data))
+    }
+
+    /// Checks that a request may read an object's metadata. SSE-C requires the right customer key. Server-managed
+    /// encryption does not need the master key for this.
+    pub fn check_access(&self, encryption: Option<&Encryption>, sent: Option<&CustomerKey>) -> Result<(), ObjectError> {
+        match (encryption, sent) {
+            (Some(Encryption { master: Some(_), .. }), None) => Ok(()),
+            _ => self.unwrap_key(encryption, sent).map(|_| ()),
+        }
+    }
+}
+
+/// The algorithm name of SSE-C and the method name of SSE-S3.
+pub const AES256: &str = "AES256";
+
+/// The method name of SSE-KMS.
+pub const KMS: &str = "aws:kms";
+
+/// An SSE-C key from a request. It is never stored.
+#[derive(Debug, Clone)]
+pub struct CustomerKey {
+    /// The wrapping key derived from it.
+    pub wrapping: WrappingKey,
+    /// The key's MD5, which the response echoes.
+    pub md5: String,
+}
+
+/// How a new object is encrypted.
+#[derive(Debug, Clone)]
+pub enum EncryptionMode {
+    /// SSE-C: with the customer's key.
+    Customer(CustomerKey),
+    /// SSE-S3: with the default master key.
+    Server,
+    /// SSE-KMS: with the named master key, or the default one.
+    Named(Option<String>),
+}
+
+/// Extracts the master key name from a KMS key id, which may be a name, an alias or an ARN.
+pub fn master_key_name(id: &str) -> &str {
+    id.rsplit_once('/').map_or(id, |(_, name)| name)
+}
+
+impl EncryptionMode {
+    /// The bucket's default encryption, which applies to requests that specify none.
+    pub fn bucket_default<S: RowSource + ?Sized>(rows: &S, bucket: BucketId) -> Result<Option<Self>, RowError> {
+        let row = BucketConfigRow::get(rows, &(bucket, ConfigKind::Encryption))?;
+        let Some(BucketConfig::Encryption(DefaultEncryption { holder, key, .. })) = row.map(|row| row.config) else {
+            return Ok(None);
+        };
+        Ok(match holder {
+            KeyHolder::Server => Some(Self::Server),
+            KeyHolder::Named => Some(Self::Named(key)),
+            KeyHolder::Customer => None,
+        })
+    }
+}
+
+/// The encryption response headers of an object or upload. Empty if it is not encrypted.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct EncryptionStatus {
+    /// `x-amz-server-side-encryption`.
+    pub method: Option<&'static str>,
+    /// The master key name, for SSE-KMS.
+    pub key: Option<String>,
+    /// The MD5 of the customer's key.
+    pub customer: Option<String>,
+}
+
+impl EncryptionStatus {
+    /// Builds the headers for a request with this customer key, if any.
+    pub fn new(encryption: Option<&Encryption>, sent: Option<&CustomerKey>) -> Self {
+        let Some(encryption) = encryption else { return Self::default() };
+        match encryption.holder {
+            KeyHolder::Customer => Self { customer: sent.map(|key| key.md5.clone()), ..Self::default() },
+            KeyHolder::Server => Self { method: Some(AES256), ..Self::default() },
+            KeyHolder::Named => Self { method: Some(KMS), key: encryption.master.clone(), ..Self::default() },
+        }
+    }
+}
+
+/// Why the encryption parameters of a request cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum EncryptionError {
+    /// Server-managed encryption was requested, and no master key is configured.
+    #[error("no master key is configured")]
+    NoMasterKeys,
+    /// The request names a master key that is not configured.
+    #[error("master key {0:?} is not configured")]
+    UnknownMasterKey(String),
+    /// The object is encrypted with a customer key, and none was provided.
+    #[error("the object requires a customer key")]
+    CustomerKeyRequired,
+    /// The object is encrypted with a different customer key.
+    #[error("the customer key does not match")]
+    WrongCustomerKey,
+    /// A customer key was provided for an object that is not encrypted with one.
+    #[error("the object is not encrypted with a customer key")]
+    CustomerKeyNotApplicable,
+}

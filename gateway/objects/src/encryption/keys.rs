@@ -1,0 +1,193 @@
+//! Key-encryption keys: customer keys, and the master keys from a node's key file.
+//!
+//! ```text
+//! # The first key is the default. The others remain available by name and for unwrapping.
+//! 2026-12 3q2+7w...44 base64 characters, which encode 32 bytes
+//! ```
+
+use core::fmt;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use cairn_core::{DataKey, Entropy};
+use cairn_iam::secrets;
+use cairn_state_machine::rows::encryption::MASTER_KEY_NAME_BYTES_MAX;
+use zeroize::Zeroizing;
+
+/// A key that wraps data keys. It is zeroized on drop and hidden from `Debug` output.
+#[derive(Clone)]
+pub struct WrappingKey(Zeroizing<[u8; 32]>);
+
+impl fmt::Debug for WrappingKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("WrappingKey(..)")
+    }
+}
+
+impl WrappingKey {
+    fn from_master_key(key: &[u8; 32]) -> Self {
+        Self(Zeroizing::new(blake3::derive_key("cairn 2026 data keys sealed by master keys v1", key)))
+    }
+
+    /// Derives the wrapping key from an SSE-C key.
+    pub fn from_customer_key(key: &[u8; 32]) -> Self {
+        Self(Zeroizing::new(blake3::derive_key("cairn 2026 data keys sealed by customers' keys v1", key)))
+    }
+
+    /// Encrypts a data key.
+    pub fn wrap(&self, data: &DataKey, entropy: &dyn Entropy) -> Vec<u8> {
+        secrets::encrypt(&self.0, &[], data.as_bytes(), entropy)
+    }
+
+    /// Decrypts a data key. Returns `None` if this key did not wrap it.
+    pub fn unwrap_key(&self, sealed: &[u8]) -> Option<DataKey> {
+        secrets::decrypt(&self.0, &[], sealed).ok().and_then(|key| DataKey::from_bytes(&key))
+    }
+}
+
+/// A named key from the master key file.
+#[derive(Debug, Clone)]
+pub struct MasterKey {
+    /// The name, which is also stored with every data key that it wraps.
+    pub name: String,
+    /// The wrapping key derived from it.
+    pub wrapping: WrappingKey,
+}
+
+/// The master keys of a node. Without any, only SSE-C is available.
+#[derive(Clone, Default)]
+pub struct MasterKeys(Vec<MasterKey>);
+
+/// The master key file is invalid. Messages never quote its contents.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum MasterKeysError {
+    /// A line is neither a key nor a comment.
+    #[error("line {0}: expected `NAME KEY`, where KEY is 32 bytes in base64")]
+    Malformed(usize),
+    /// A key name is invalid.
+    #[error(
+        "line {0}: a key name must consist of at most {MASTER_KEY_NAME_BYTES_MAX} letters, digits, `-`, `_` \
+         and `.`"
+    )]
+    Name(usize),
+    /// Two keys have the same name.
+    #[error("line {0}: duplicate key name")]
+    DuplicateName(usize),
+    /// The file is empty or has only comments.
+    #[error("the file contains no key")]
+    Empty,
+}
+
+impl MasterKeys {
+    /// Parses a master key file.
+    pub fn parse(text: &str) -> Result<Self, MasterKeysError> {
+        let mut keys: Vec<MasterKey> = Vec::new();
+        for (number, line) in (1..).zip(text.lines()) {
+            let line = line.trim();
+            if line.is_empty() || line.starts_with('#') {
+                continue;
+            }
+            let mut words = line.split_whitespace();
+            let (Some(name), Some(key), None) = (words.next(), words.next(), words.next()) else {
+                return Err(MasterKeysError::Malformed(number));
+            };
+            let key = decode_key(key).ok_or(MasterKeysError::Malformed(number))?;
+            if !is_name(name) {
+                return Err(MasterKeysError::Name(number));
+            }
+            if keys.iter().any(|key| key.name == name) {
+                return Err(MasterKeysError::DuplicateName(number));
+            }
+            keys.push(MasterKey { name: name.to_owned(), wrapping: WrappingKey::from_master_key(&key) });
+        }
+        if keys.is_empty() { Err(MasterKeysError::Empty) } else { Ok(Self(keys)) }
+    }
+
+    /// Generates a random key, formatted as a line of the key file.
+    pub fn generate_line(name: &str, entropy: &dyn Entropy) -> Zeroizing<String> {
+        let mut key = Zeroizing::new([0u8; 32]);
+        entropy.fill(&mut key[..]);
+        let text = Zeroizing::new(BASE64.encode(&key[..]));
+        Zeroizing::new(format!("{name} {}\n", text.as_str()))
+    }
+
+    /// The default key.
+    pub fn first(&self) -> Option<&MasterKey> {
+        self.0.first()
+    }
+
+    /// Looks up a key by name.
+    pub fn named(&self, name: &str) -> Option<&MasterKey> {
+        self.0.iter().find(|key| key.name == name)
+    }
+}
+
+impl fmt::Debug for MasterKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.0.iter().map(|key| &key.name)).finish()
+    }
+}
+
+fn is_name(name: &str) -> bool {
+    name.len() <= MASTER_KEY_NAME_BYTES_MAX
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+}
+
+/// Decodes a 32-byte key from base64.
+pub fn decode_key(text: &str) -> Option<Zeroizing<[u8; 32]>> {
+    let bytes = Zeroizing::new(BASE64.decode(text).ok()?);
+    let key: &[u8; 32] = bytes.as_slice().try_into().ok()?;
+    Some(Zeroizing::new(*key))
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::entropy::SeededEntropy;
+
+    use super::*;
+
+    const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
+
+    #[test]
+    fn key_file_has_one_key_per_line() {
+        let entropy = SeededEntropy::new(1);
+        let drawn = MasterKeys::generate_line("key-2", &*entropy);
+        let keys = MasterKeys::parse(&format!("# of 2026\n\n  key-1\t{KEY} \r\n{}", drawn.as_str())).unwrap();
+        assert_eq!(keys.first().unwrap().name, "key-1");
+        assert_eq!(format!("{keys:?}"), r#"["key-1", "key-2"]"#, "names only");
+        assert!(keys.named("key-3").is_none());
+        let data = DataKey::draw(&*entropy);
+        let sealed = keys.named("key-2").unwrap().wrapping.wrap(&data, &*entropy);
+        assert!(keys.first().unwrap().wrapping.unwrap_key(&sealed).is_none());
+        let again = MasterKeys::parse(&drawn).unwrap();
+        assert_eq!(again.first().unwrap().wrapping.unwrap_key(&sealed).unwrap().as_bytes(), data.as_bytes());
+    }
+
+    #[test]
+    fn invalid_key_file_reports_line_number() {
+        let long = "k".repeat(129);
+        for (text, expected) in [
+            (String::new(), MasterKeysError::Empty),
+            ("# none\n".to_owned(), MasterKeysError::Empty),
+            ("key".to_owned(), MasterKeysError::Malformed(1)),
+            (format!("a {KEY}\nb AAECAwQ="), MasterKeysError::Malformed(2)),
+            (format!("a {KEY} more"), MasterKeysError::Malformed(1)),
+            (format!("a/b {KEY}"), MasterKeysError::Name(1)),
+            (format!("{long} {KEY}"), MasterKeysError::Name(1)),
+            (format!("a {KEY}\n\na {KEY}"), MasterKeysError::DuplicateName(3)),
+        ] {
+            assert_eq!(MasterKeys::parse(&text).unwrap_err(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn customer_and_master_keys_are_domain_separated() {
+        let entropy = SeededEntropy::new(2);
+        let key = decode_key(KEY).unwrap();
+        let (customer, master) = (WrappingKey::from_customer_key(&key), WrappingKey::from_master_key(&key));
+        let data = DataKey::draw(&*entropy);
+        let sealed = customer.wrap(&data, &*entropy);
+        assert_eq!(customer.unwrap_key(&sealed).unwrap().as_bytes(), data.as_bytes());
+        assert!(master.unwrap_key(&sealed).is_none());
+    }
+}

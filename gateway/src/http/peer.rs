@@ -1,0 +1,18 @@
+//! The remote end of a connection, which the server stores in the extensions of each request.
+
+use std::net::IpAddr;
+
+use http::Extensions;
+
+/// The client end of a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Peer {
+    pub address: IpAddr,
+    /// Whether the connection is encrypted.
+    pub secure: bool,
+}
+
+/// The URL scheme that the client used.
+pub fn scheme(of_request: &Extensions) -> &'static str {
+    if of_request.get::<Peer>().is_some_and(|peer| peer.secure) { "https" } else { "http" }
+}

@@ -1,0 +1,74 @@
+//! Parses a query string into raw and decoded pairs. Decoding matches that of s3s.
+
+use std::borrow::Cow;
+
+use http::Uri;
+use http::uri::PathAndQuery;
+use s3s::{S3Result, s3_error};
+
+use crate::http::url_encoding;
+
+/// Initial capacity. A presigned URL has six parameters, and few requests have many more.
+const PAIRS_USUAL: usize = 8;
+
+/// One parameter.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pair<'a> {
+    /// The undecoded `name=value` text.
+    pub raw: &'a str,
+    pub name: Cow<'a, str>,
+    /// Empty if the parameter has no value.
+    pub value: Cow<'a, str>,
+}
+
+impl<'a> Pair<'a> {
+    /// The undecoded name and value.
+    pub fn raw_parts(&self) -> (&'a str, &'a str) {
+        cut(self.raw)
+    }
+}
+
+fn cut(raw: &str) -> (&str, &str) {
+    memchr::memchr(b'=', raw.as_bytes()).map_or((raw, ""), |at| (&raw[..at], &raw[at + 1..]))
+}
+
+/// All parameters, in the order in which they were sent.
+pub fn pairs(query: &str) -> S3Result<Vec<Pair<'_>>> {
+    if query.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut pairs = Vec::with_capacity(PAIRS_USUAL);
+    for raw in query.split('&').filter(|raw| !raw.is_empty()) {
+        let (name, value) = cut(raw);
+        pairs.push(Pair { raw, name: decode(name)?, value: decode(value)? });
+    }
+    Ok(pairs)
+}
+
+fn decode(text: &str) -> S3Result<Cow<'_, str>> {
+    url_encoding::decode(text).ok_or_else(|| s3_error!(InvalidURI))
+}
+
+/// Returns `uri` with its query replaced.
+pub fn with_query(uri: &Uri, query: &str) -> Uri {
+    let mark = if query.is_empty() { "" } else { "?" };
+    let path = PathAndQuery::try_from([uri.path(), mark, query].concat()).expect("the path and the query come from a valid URI");
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = Some(path);
+    Uri::from_parts(parts).expect("only the query changed")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pairs_are_decoded_and_malformed_escapes_rejected() {
+        let read = pairs("a=1&&b&c%3D=d+e%20f%C3%A4&=x").unwrap();
+        let read: Vec<_> = read.iter().map(|pair| (pair.raw, &*pair.name, &*pair.value)).collect();
+        assert_eq!(read, [("a=1", "a", "1"), ("b", "b", ""), ("c%3D=d+e%20f%C3%A4", "c=", "d e fä"), ("=x", "", "x")]);
+        for malformed in ["a%2", "a=%", "a=%zz", "a=%FF", "%C3=x"] {
+            assert_eq!(pairs(malformed).unwrap_err().code().as_str(), "InvalidURI", "{malformed}");
+        }
+    }
+}
