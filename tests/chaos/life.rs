@@ -121,7 +121,7 @@ async fn only_a_root_key_asks_the_administration() {
         let secret = user["secret_key"].as_str().unwrap();
         format!("AWS_ACCESS_KEY_ID={key} AWS_SECRET_ACCESS_KEY={secret} cairn node ls --endpoint http://10.0.0.1:9000")
     };
-    site.refused("one", &as_user(user["access_key"].as_str().unwrap()), &["403", "root keys"]);
+    site.refused("one", &as_user(user["access_key"].as_str().unwrap()), &["403", "root access key"]);
     site.refused("one", &as_user("nobody"), &["403"]);
     site.refused("one", "cairn node ls --endpoint http://10.0.0.1:9000", &["CAIRN_ROOT_ACCESS_KEY"]);
 

@@ -70,7 +70,7 @@ async fn a_scraper_hears_what_was_asked_and_how_safe_it_is() {
     assert_eq!(value(&text, "cairn_request_seconds_count{operation=\"GetObject\"}"), 2.0);
     assert_eq!(value(&text, "cairn_received_bytes_total"), 3000.0);
     assert!(value(&text, "cairn_sent_bytes_total") >= 1000.0);
-    assert_eq!(value(&text, "cairn_requests_under_way"), 0.0);
+    assert_eq!(value(&text, "cairn_requests_in_flight"), 0.0);
     assert_eq!((value(&text, "cairn_ready"), value(&text, "cairn_status_known")), (1.0, 1.0));
     assert_eq!((value(&text, "cairn_objects"), value(&text, "cairn_stored_bytes")), (3.0, 3000.0));
     assert_eq!(value(&text, "cairn_metadata_survives_drives"), 2.0);

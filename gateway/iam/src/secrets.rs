@@ -3,7 +3,7 @@
 //!
 //! Secret access keys are encrypted with a dedicated key derived from the cluster secret. The access key id is
 //! authenticated as associated data, so a ciphertext cannot be moved to another id. The keys that wrap data keys are in
-//! `cairn-objects`. The format is described in `docs/formats/sealed-secret.md`.
+//! `cairn-objects`. The format is described in `docs/formats/encrypted-secrets.md`.
 
 use core::fmt;
 use core::ops::ControlFlow;
@@ -109,8 +109,8 @@ impl SecretCipher {
             DecryptError::Newer(found) => DecryptSecretError::Newer { found },
             DecryptError::Invalid => unfit(),
         })?;
-        let text = core::str::from_utf8(&secret).map_err(|_| unfit())?;
-        Ok(Zeroizing::new(text.to_owned()))
+        let utf8 = core::str::from_utf8(&secret).map_err(|_| unfit())?;
+        Ok(Zeroizing::new(utf8.to_owned()))
     }
 
     /// Counts the access keys that cannot be decrypted with this cluster secret.

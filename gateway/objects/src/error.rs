@@ -83,8 +83,8 @@ pub enum ObjectError {
     /// Metadata rows are unreadable or inconsistent.
     #[error("metadata rows cannot be read")]
     Rows(#[from] RowError),
-    /// The state machine refused the operation. Unless the caller expects this refusal and retries, it is a bug.
-    #[error("the state machine refused: {0}")]
+    /// The state machine rejected the operation. Unless the caller expects this rejection and retries, it is a bug.
+    #[error("the state machine rejected the operation: {0}")]
     Refused(Refusal),
 }
 

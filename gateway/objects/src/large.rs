@@ -1,13 +1,14 @@
-//! Objects and parts that do not share stripes: cut into extents, each a stripe of its own, streamed.
+//! The streaming write path for large objects and parts. The body is split into extents, each with its own stripe.
 //!
 //! ```text
 //! reserve -> receive extent n+1 ------------------+
-//!            hash n beside it, in order           |   at most two extents of a stream are in memory
-//!            code and sync n on its drives  <-----+
+//!            hash n concurrently, in order        |   at most two extents of a stream are in memory
+//!            encode and sync n on its drives <----+
 //! ```
-//! An extent's memory is reserved whole once its first 64 KiB have arrived, and goes back when every position is durable. Up
-//! to eight extents are committed together with the object; more go into a manifest whose pages are committed while the
-//! stream runs (invariant 13). Whatever ends the stream early ends the manifest.
+//!
+//! An extent's memory is reserved in full once its first 64 KiB have arrived, and released when all its chunks are
+//! durable. Up to eight extents are committed together with the object. More go into a manifest, whose pages are
+//! committed while the stream runs (invariant 13). If the stream fails, the manifest is abandoned.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,20 +32,19 @@ use crate::outcome::last_or_first_refusal;
 use crate::store::ObjectStore;
 use crate::upload::UploadBody;
 
-/// The smallest extent that a full budget still gives.
+/// The extent size under memory pressure.
 pub const EXTENT_BYTES_MIN: u64 = MIB;
 
-/// Into how many parts what is free is divided for the next extent, so that no stream takes all of it.
+/// An extent takes at most this fraction (1/n) of the free budget, so that no stream takes all of it.
 const BUDGET_SHARES: u64 = 8;
 
-/// How many extents of one stream are in memory: one that arrives and one that is coded and written.
+/// Extents of one stream in memory: one being received, and one being encoded and written.
 const EXTENTS_UNDER_WAY_MAX: usize = 2;
 
-/// How many extents are committed as one page. Far below what a page may have: what a stream has written and not yet
-/// committed is lost with it.
+/// Extents per manifest page. Far below the limit, to bound the data that is written but not committed.
 const PAGE_EXTENTS: usize = 32;
 
-/// What an object is made of, once all of it is durable.
+/// A body that is durable but not yet committed.
 #[derive(Debug)]
 pub struct StreamedObject {
     stripes: Vec<Placed>,
@@ -52,14 +52,14 @@ pub struct StreamedObject {
     /// The manifest's last page, which is committed together with the object.
     last_page: Option<Operation>,
     session: SessionId,
-    /// It counts among the streams under way until it is committed. On busy disks that is half of its time, and those who came meanwhile
-    /// would think themselves alone, and be hashed one by one.
+    /// Keeps the stream registered until the commit. On busy drives the commit takes half of the total time, and
+    /// without this the scheduler would undercount concurrent uploads and hash them one at a time.
     _member: Arc<ScheduledStream>,
-    /// How many bytes it has.
+    /// The size in bytes.
     pub size: u64,
 }
 
-/// Streams a body into stripes. What it returns is durable and not visible.
+/// Writes a body to stripes. The result is durable, but not visible until it is committed.
 pub async fn stream(
     store: &ObjectStore,
     upload: &mut UploadBody,
@@ -79,23 +79,25 @@ pub async fn stream(
         }
         upload.wait_for_data().await?;
         let length = budget.share(BUDGET_SHARES, EXTENT_BYTES_MIN, store.extent_bytes_max).min(upload.left());
-        // The coded copy of an extent is slices of it, so its memory is its bytes and their parity. An encrypted one is there twice.
+        // Data chunks are slices of the extent, so it needs memory for its bytes and the parity. Encryption needs a
+        // second copy.
         let encrypted = if to.cipher.is_some() { length } else { 0 };
         let memory = Arc::new(budget.reserve(stripes.footprint(to.profile, length)? + encrypted).await?);
         let data = upload.take_observed(length, |piece| hasher.observe(piece)).await?;
         if data.is_empty() {
-            // The body ended exactly here, and did not say so before.
+            // A body of unknown length ended exactly at an extent boundary.
             break;
         }
         let taken = data.len() as u64;
-        // While it is being written nobody needs its digest.
+        // The digest is not needed until the extent has been written.
         let written = CancellationToken::new();
         let writing = written.clone().drop_guard();
         hasher = hasher.add(data.clone(), Arc::clone(&memory), written).await;
         let (bucket, key, part, profile) = (to.bucket, to.key.clone(), to.part, to.profile);
         let pending = PendingExtent { id: None, bucket, key, part, offset, data, cipher: to.cipher.clone() };
         let stripes = Arc::clone(stripes);
-        // A task of its own: should the client vanish, the memory is held for as long as drives still work with it.
+        // A separate task keeps the reservation for as long as the drives use the memory, even if the client
+        // disconnects.
         flushes.push_back(tokio::spawn(async move {
             let placed = stripes.place(profile, Packing::Large, &[pending]).await;
             drop((memory, writing));
@@ -111,10 +113,10 @@ pub async fn stream(
 }
 
 async fn joined<T>(task: JoinHandle<Result<T, ObjectError>>) -> Result<T, ObjectError> {
-    task.await.unwrap_or_else(|error| Err(ObjectError::Unavailable(format!("a task broke off: {error}"))))
+    task.await.unwrap_or_else(|error| Err(ObjectError::Unavailable(format!("an extent write task failed: {error}"))))
 }
 
-/// What is durable so far.
+/// The extents that are durable so far.
 struct Assembly<'a> {
     stripes: &'a Stripes,
     profile: ProfileId,
@@ -124,7 +126,8 @@ struct Assembly<'a> {
 
 impl Assembly<'_> {
     async fn add(&mut self, placed: Placed) -> Result<(), ObjectError> {
-        // A page goes when the next extent is there, so that the last one is committed together with the object.
+        // A full page is committed only when another extent follows, so that the last page is committed with the
+        // object.
         if self.pending.len() == PAGE_EXTENTS {
             self.commit_page().await?;
         }
@@ -162,7 +165,8 @@ fn extents(placed: &[Placed]) -> Vec<NewExtent> {
 }
 
 impl StreamedObject {
-    /// Commits the object or part. If the destination's guard is refused, nothing is committed and the call can be repeated.
+    /// Commits the object or part. If the destination's guard is rejected, nothing is committed and the call can be
+    /// repeated.
     pub async fn commit(
         &mut self,
         stripes: &Stripes,
@@ -173,7 +177,7 @@ impl StreamedObject {
         let content = match &self.manifest {
             Some(manifest) => manifest.content(),
             None => {
-                assert!(self.stripes.len() <= VERSION_RANGES_MAX, "what is longer has a manifest");
+                assert!(self.stripes.len() <= VERSION_RANGES_MAX, "objects with more extents have a manifest");
                 NewContent::Extents(extents(&self.stripes))
             }
         };

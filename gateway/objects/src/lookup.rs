@@ -1,4 +1,4 @@
-//! Which version a request means, in one view of the rows.
+//! Resolves a key and an optional version id to an object version.
 
 use cairn_core::{BucketId, DataKey, ObjectKey, VersionId, WallTime};
 use cairn_metadata::{View, query};
@@ -11,24 +11,20 @@ use crate::encryption::{CustomerKey, KeyManager};
 use crate::error::ObjectError;
 use crate::read::ReadSource;
 
-/// A version with bytes. The view is part of it: what its rows name is kept for as long as the view is held.
+/// A version that is not a delete marker. Its chunks are not garbage-collected while the view is held.
 #[derive(Debug)]
 pub struct ObjectVersion {
-    /// The rows in which it was found.
+    /// The metadata view in which it was found.
     pub view: View,
-    /// Its bucket.
     pub bucket: BucketId,
-    /// Its key.
     pub key: ObjectKey,
-    /// Which version it is.
     pub version: VersionId,
-    /// Its id as this request's answer names it; none where a bucket that never kept versions was asked without one.
+    /// The version id for the response. `None` if the bucket was never versioned and the request named no version.
     pub version_id: Option<String>,
-    /// Since when it is there.
+    /// The modification time.
     pub modified: WallTime,
-    /// What it is.
     pub attributes: Attributes,
-    /// Where its bytes are.
+    /// The location of its data.
     pub content: Content,
 }
 
@@ -40,7 +36,7 @@ impl ObjectVersion {
         digests
     }
 
-    /// Its bytes, which are encrypted with this.
+    /// Returns the source for reading the data, given the data key if it is encrypted.
     pub fn into_source(self, cipher: Option<DataKey>) -> ReadSource {
         ReadSource { view: self.view, content: self.content, cipher }
     }
@@ -62,12 +58,12 @@ pub fn find(
     let VersionKind::Object { attributes, content } = kind else {
         return Err(ObjectError::DeleteMarker { version_id: version_id(), named: named.then_some(modified) });
     };
-    // A bucket that never kept versions does not speak of them.
+    // A bucket that was never versioned reports no version ids.
     let version_id = (keeps_versions || named).then(version_id);
     Ok(ObjectVersion { view: view.clone(), bucket, key, version, version_id, modified, attributes, content })
 }
 
-/// A version's id as a client knows it.
+/// Formats a version id for S3 clients.
 pub fn format_version_id(version: VersionId, null: bool) -> String {
     if null { "null".to_owned() } else { version.to_string() }
 }

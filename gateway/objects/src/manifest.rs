@@ -1,4 +1,4 @@
-//! A manifest while it is filled: its pages, and that nothing is left of it should it not become anybody's content.
+//! Builds a manifest page by page, and abandons it if it is never committed.
 
 use cairn_core::{BucketId, ObjectKey, SessionId, VersionId};
 use cairn_metadata::{Client, WriteTicket};
@@ -7,7 +7,7 @@ use cairn_state_machine::rows::manifest::ManifestId;
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::upload::UploadId;
 
-/// A manifest that is nobody's content yet. Unless it becomes somebody's, it is given up when this is dropped.
+/// A manifest that no object or part references yet. It is abandoned on drop unless [`Self::keep`] was called.
 #[derive(Debug)]
 pub struct PendingManifest {
     client: Client,
@@ -17,38 +17,37 @@ pub struct PendingManifest {
 }
 
 impl PendingManifest {
-    /// One without pages.
+    /// Starts an empty manifest.
     pub fn begin(client: &Client) -> Self {
         Self { client: client.clone(), ticket: client.begin_write(), pages: 0, kept: false }
     }
 
-    /// The session that fills it, and the only one that can make it somebody's.
+    /// The session that owns the manifest. Only this session can commit it.
     pub fn session(&self) -> SessionId {
         self.ticket.id().session
     }
 
-    /// Its name.
     pub fn id(&self) -> ManifestId {
         ManifestId(self.ticket.id())
     }
 
-    /// As the content of what it becomes.
+    /// The content of an object or part that references this manifest.
     pub fn content(&self) -> NewContent {
         NewContent::Manifest(self.id())
     }
 
-    /// What makes a page of these extents the next one.
+    /// Returns the operation that appends a page of new extents.
     pub fn next_extents(&mut self, extents: Vec<NewExtent>, profile: ProfileId) -> Operation {
         Operation::AddManifestPage { manifest: self.id(), page: self.next(), extents, profile }
     }
 
-    /// What makes a page of these parts of an upload the next one.
+    /// Returns the operation that appends a page of uploaded parts.
     pub fn next_parts(&mut self, of: &UploadRef, parts: Vec<ChosenPart>) -> Operation {
         let UploadRef { bucket, key, upload } = of.clone();
         Operation::AddPartsPage { manifest: self.id(), page: self.next(), bucket, key, upload, parts }
     }
 
-    /// What makes a page of bytes that a version has already the next one.
+    /// Returns the operation that appends a page which shares a range of an existing version.
     pub fn next_shared(
         &mut self,
         bucket: BucketId,
@@ -66,15 +65,15 @@ impl PendingManifest {
         page
     }
 
-    /// It is somebody's content now.
+    /// Records that a committed object or part references the manifest.
     pub fn keep(mut self) {
         self.kept = true;
     }
 }
 
 impl Drop for PendingManifest {
-    /// Gives up what nobody has. Where that cannot be said any more, the end of the session says it; and where nobody
-    /// knows whether somebody has it, the log does, and refuses.
+    /// Abandons the manifest. If the proposal fails, the end of the session cleans it up. If a commit with an unknown
+    /// outcome did succeed, the state machine rejects the proposal.
     fn drop(&mut self) {
         if self.kept || self.pages == 0 {
             return;
@@ -84,19 +83,16 @@ impl Drop for PendingManifest {
         runtime.spawn(async move {
             let given_up = client.propose(vec![Operation::AbandonManifest { manifest, session }]).await;
             if let Err(error) = given_up {
-                tracing::debug!(%error, ?manifest, "a manifest is left to the end of its session");
+                tracing::debug!(%error, ?manifest, "cannot abandon a manifest; it will be removed when its session ends");
             }
         });
     }
 }
 
-/// The full name of an upload.
+/// Identifies a multipart upload.
 #[derive(Debug, Clone)]
 pub struct UploadRef {
-    /// The bucket.
     pub bucket: BucketId,
-    /// The key that the object will have.
     pub key: ObjectKey,
-    /// The upload.
     pub upload: UploadId,
 }

@@ -2,8 +2,8 @@
 
 use cairn_state_machine::Outcome;
 
-/// What came of operations that build on each other: the outcome of the last one, or the refusal that the others follow
-/// from.
+/// The outcome of a sequence of dependent operations: the first rejection, which caused any later ones, or else the
+/// last outcome.
 pub fn last_or_first_refusal(outcomes: Vec<Outcome>) -> Outcome {
     let refused = |outcome: &Outcome| matches!(outcome, Outcome::Refused(_));
     let outcome = outcomes.into_iter().reduce(|before, next| if refused(&before) { before } else { next });

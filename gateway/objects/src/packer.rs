@@ -1,17 +1,20 @@
-//! Small objects share stripes.
+//! Packs small objects into shared stripes, with group commit.
 //!
 //! ```text
-//! put --+                                  +--> answered
-//! put --+--> bounded queue --> one flush --+--> answered      while flushes are under way, the next one gathers
-//! put --+                                  +--> answered
+//! put --+                                  +--> result
+//! put --+--> bounded queue --> one flush --+--> result      the next batch forms while flushes are in flight
+//! put --+                                  +--> result
 //!
-//! put, while none is under way and nobody is expected --> a flush of its own, in the task that asks
+//! put, with no flush in flight and no batch expected --> flushed directly, in the caller's task
 //! ```
-//! A flush makes the ETags of what has gathered, in step, and leaves out what is not as its client promised. It codes the rest
-//! as one stripe, waits until that is durable, and commits all of it in one proposal. What is too little for a stripe travels
-//! in the proposal itself and stands in the metadata until a rewrite packs it: a lone small PUT costs the log's syncs and no
-//! others, and leaves no tiny stripe behind. A lone client waits for nobody. Beside another flush one lets everybody have a
-//! turn who is ready to run, for as long as that brings more; behind a crowd it waits a moment for those who are [`expected`] back.
+//!
+//! A flush computes the ETags of its batch with multi-buffer MD5 and drops the objects that fail verification. It
+//! encodes the rest as one stripe, waits until that is durable, and commits all objects in one proposal. A batch that
+//! is too small for a stripe is stored inline in the metadata until a rewrite packs it, so a single small PUT costs
+//! only the log's syncs and leaves no tiny stripe.
+//!
+//! A single client is never delayed. While another flush is in flight, the packer yields to runnable tasks for as long
+//! as that grows the batch. After a large batch it [lingers](linger) briefly for the same clients' next writes.
 
 mod linger;
 
@@ -44,44 +47,42 @@ use crate::write::Stored;
 /// Objects of at most this many bytes are packed. Larger ones fill a stripe well enough by themselves.
 pub const PACKED_BYTES_MAX: u64 = MIB;
 
-/// How many flushes are under way at once: one whose chunks are being synced, and one that is being committed.
+/// Concurrent flushes: one that syncs its chunks, and one that commits.
 const FLUSHES_MAX: usize = 2;
 
-/// How many objects may wait to be gathered: two stripes' worth. Their memory is reserved, so this bounds only how long
-/// the line is; who comes later waits before it.
+/// The queue holds two stripes' worth of objects. Their memory is already reserved, so this only bounds its length;
+/// further callers wait to enter it.
 const QUEUE_MAX: usize = 2 * STRIPE_EXTENTS_MAX;
 
-/// A flush of at most this many bytes stands in the metadata for now.
+/// A batch of at most this many bytes is stored inline.
 const HERE_FLUSH_BYTES_MAX: usize = 64 * KIB as usize;
 
-/// While this much stands there, every flush is coded at once: the metadata is no place for what does not stop coming.
+/// Above this total of inline bytes, every batch is written to a stripe, so that sustained writes cannot bloat the
+/// metadata.
 const HERE_BYTES_MAX: u64 = 64 * MIB;
 
-/// How many turns a flush gives to a crowd: each takes as long as everybody who can run needs for a step.
+/// How often the packer yields to grow a batch. Each yield lets every runnable task run once.
 const TURNS_MAX: usize = 8;
 
-/// The most bytes of objects in one flush, so that none of them waits for more than some ten milliseconds of coding.
+/// The maximum data in a batch, which limits the encoding delay to about ten milliseconds.
 const FLUSH_BYTES_MAX: usize = 8 * MIB as usize;
 
-/// The most bytes that the operations of one flush take, well below what a proposal may have.
+/// The maximum size of a batch's operations, well below the limit for a proposal.
 const FLUSH_WEIGHT_MAX: usize = 768 * 1024;
 
-/// What every operation takes in the log beside its key and what its client said: attributes, names, places.
+/// The fixed size of an operation in the log, excluding the key and client-supplied metadata.
 const OPERATION_WEIGHT: usize = 320;
 
-/// A small object, or a small part of one, that is to be stored.
+/// A small object or part that is waiting to be packed.
 pub struct SmallObject {
-    /// Where it goes.
     pub to: Destination,
-    /// What it is there.
     pub purpose: EntryBuilder,
-    /// Its bytes: 1 to [`PACKED_BYTES_MAX`].
+    /// Between 1 and [`PACKED_BYTES_MAX`] bytes.
     pub data: Bytes,
-    /// Their checksum.
     pub checksum: (ChecksumKind, Vec<u8>),
-    /// What was promised of them.
+    /// The digests that the client declared.
     pub promised: FinishedUpload,
-    /// The memory of its bytes and their parity.
+    /// The reservation for the data and its parity.
     pub memory: Arc<Reservation>,
 }
 
@@ -91,7 +92,7 @@ impl core::fmt::Debug for SmallObject {
     }
 }
 
-/// One that is what was promised.
+/// An object whose digests have been verified.
 #[derive(Debug)]
 struct SoundObject {
     to: Destination,
@@ -113,7 +114,7 @@ impl Arrival {
     }
 }
 
-/// The way to the packer. Cheap to clone; the packer ends with the last clone.
+/// A handle to the packer task, which exits when the last clone is dropped.
 #[derive(Debug, Clone)]
 pub struct Packer {
     queue: mpsc::Sender<Arrival>,
@@ -132,13 +133,13 @@ impl Shared {
         self.expected.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether another flush is under way, for whoever has leave for one.
+    /// Whether another flush is in flight. The caller must hold a flush permit.
     fn is_crowded(&self) -> bool {
         self.under_way.available_permits() < FLUSHES_MAX - 1
     }
 }
 
-/// Counts among those who wait, until it is dropped.
+/// Counts a writer as waiting until it is dropped.
 struct Waiting<'a>(&'a Shared);
 
 impl<'a> Waiting<'a> {
@@ -155,7 +156,7 @@ impl Drop for Waiting<'_> {
 }
 
 impl Packer {
-    /// Starts packing into these stripes.
+    /// Spawns the packer task.
     pub fn start(stripes: Arc<Stripes>) -> Self {
         let (queue, arrivals) = mpsc::channel(QUEUE_MAX);
         let under_way = Arc::new(Semaphore::new(FLUSHES_MAX));
@@ -164,8 +165,8 @@ impl Packer {
         Self { queue, shared }
     }
 
-    /// Stores a small object, together with others where there are some. The outcome is that of its own operation. Dropping
-    /// the future gives the answer up, not the object.
+    /// Stores a small object, batched with concurrent ones, and returns the outcome of its own operation. Dropping the
+    /// future does not cancel the write.
     pub async fn put(&self, object: SmallObject) -> Result<Stored, ObjectError> {
         assert!((1..=PACKED_BYTES_MAX).contains(&(object.data.len() as u64)), "only small objects are packed");
         let author = authorship::author();
@@ -177,16 +178,16 @@ impl Packer {
                 drop(slot);
                 flushed
             });
-            return flushing.await.into_iter().next().expect("each object has an answer");
+            return flushing.await.into_iter().next().expect("each object has a result");
         }
         let (reply, answer) = oneshot::channel();
         if self.queue.send(Arrival { object, author, reply }).await.is_err() {
             return Err(ObjectError::Unavailable("the packer has stopped".into()));
         }
-        answer.await.map_err(|_| ObjectError::Unknown("a flush broke off".into()))?
+        answer.await.map_err(|_| ObjectError::Unknown("the flush task failed".into()))?
     }
 
-    /// Leave for a flush of one object, where none is under way and nobody is expected to share a stripe with.
+    /// Returns a permit for a direct flush if no flush is in flight and no batch is expected.
     fn slot_alone(&self) -> Option<OwnedSemaphorePermit> {
         if self.shared.expected().expects_more(Instant::now()) {
             return None;
@@ -217,7 +218,7 @@ async fn pack(mut arrivals: mpsc::Receiver<Arrival>, shared: Arc<Shared>) {
     }
 }
 
-/// What one flush stores.
+/// The objects of one flush.
 #[derive(Debug, Default)]
 struct Gathered {
     arrivals: Vec<Arrival>,
@@ -227,7 +228,7 @@ struct Gathered {
 
 impl Gathered {
     fn has_room_for(&self, arrival: &Arrival) -> bool {
-        // A stripe is of one profile, and so is a flush.
+        // A stripe has one profile, so a batch does too.
         self.arrivals.first().is_none_or(|first| first.object.to.profile == arrival.object.to.profile)
             && self.arrivals.len() < STRIPE_EXTENTS_MAX
             && self.bytes + arrival.object.data.len() <= FLUSH_BYTES_MAX
@@ -240,7 +241,7 @@ impl Gathered {
         self.arrivals.push(arrival);
     }
 
-    /// Adds one, or hands it back if it does not fit any more.
+    /// Adds an object, or returns it if the batch is full.
     fn offer(&mut self, arrival: Arrival) -> ControlFlow<Arrival> {
         if !self.has_room_for(&arrival) {
             return ControlFlow::Break(arrival);
@@ -249,7 +250,7 @@ impl Gathered {
         ControlFlow::Continue(())
     }
 
-    /// Adds who is expected, who waits, and who is about to; up to the first that does not fit.
+    /// Fills the batch by lingering, draining the queue and yielding. Returns the first object that does not fit.
     async fn gather(&mut self, arrivals: &mut mpsc::Receiver<Arrival>, shared: &Shared) -> ControlFlow<Arrival> {
         self.gather_expected(arrivals, shared).await?;
         let turns = if shared.is_crowded() { TURNS_MAX } else { 0 };
@@ -298,13 +299,13 @@ impl Gathered {
         let answers = flush(&shared.stripes, objects).await;
         shared.expected().record_flush(began, Instant::now());
         for (reply, answer) in replies.into_iter().zip(answers) {
-            // Who no longer waits is not missed: the object is there, and says so when it is asked for.
+            // The caller may have been cancelled. The object is stored regardless.
             let _ = reply.send(answer);
         }
     }
 }
 
-/// The same fault, for each of those whom it hit. What only an operator can use is said once, above.
+/// Copies a flush's error for each of its objects. The details are logged once, by [`flush`].
 fn repeated(fault: &ObjectError) -> ObjectError {
     match fault {
         ObjectError::Busy => ObjectError::Busy,
@@ -315,10 +316,10 @@ fn repeated(fault: &ObjectError) -> ObjectError {
     }
 }
 
-/// Stores objects, each on behalf of its author, and answers each of them.
+/// Stores a batch, attributing each object to its access key, and returns one result per object.
 async fn flush(stripes: &Stripes, objects: Vec<(SmallObject, Option<Arc<str>>)>) -> Vec<Result<Stored, ObjectError>> {
     let bodies: Vec<Bytes> = objects.iter().map(|(object, _)| object.data.clone()).collect();
-    // In step this takes as long as the longest one, or as all that goes through one lane.
+    // Multi-buffer hashing takes as long as the longest body, or as one lane's share of the total.
     let longest = bodies.iter().map(Bytes::len).max().unwrap_or(0);
     let bytes = longest.max(bodies.iter().map(Bytes::len).sum::<usize>() / cairn_md5::lanes());
     let md5s = stripes.pool.run(bytes, move || cairn_md5::digest_all(&bodies)).await;
@@ -358,11 +359,12 @@ async fn flush(stripes: &Stripes, objects: Vec<(SmallObject, Option<Arc<str>>)>)
     answers.collect()
 }
 
-/// The log refuses what some nodes do not know yet, with all that is in its proposal: it must not come to share one.
+/// An operation that needs a newer state machine version would fail its whole proposal, so it must be kept out of the
+/// batch.
 fn judge_known(stripes: &Stripes, purpose: &NewEntry) -> Result<(), ObjectError> {
     let since = purpose.since();
     if since > FUNCTION_NEVER_RAISED && !ClusterRow::knows(&stripes.client.read_stale(), since)? {
-        return Err(ObjectError::Unavailable("some nodes are of a release that does not know how to keep it".into()));
+        return Err(ObjectError::Unavailable("this request needs a newer state machine version; finish upgrading all nodes".into()));
     }
     Ok(())
 }
@@ -372,19 +374,18 @@ async fn store(stripes: &Stripes, objects: Vec<SoundObject>) -> Result<Vec<Outco
     if bytes <= HERE_FLUSH_BYTES_MAX && standing_here(stripes)? + bytes as u64 <= HERE_BYTES_MAX {
         store_here(stripes, objects).await
     } else {
-        // In a box: the work of a lone client with a few bytes is moved about, and need not have room for this.
+        // Boxed to keep the future small on the inline path.
         Box::pin(store_in_stripe(stripes, objects)).await
     }
 }
 
-/// How many bytes stand in the metadata, as far as this node knows: a bound that others may pass for a moment, and no
-/// promise.
+/// The total of inline bytes in the local view. It may be stale, so the limit can be exceeded briefly.
 fn standing_here(stripes: &Stripes) -> Result<u64, ObjectError> {
     let ledger = HereLedgerRow::get(&stripes.client.read_stale(), &())?;
     Ok(ledger.map_or(0, |ledger| ledger.bytes))
 }
 
-/// The bytes travel in the log, and are as durable as the commit.
+/// Stores the data in the log entry itself, which makes it durable with the commit.
 async fn store_here(stripes: &Stripes, objects: Vec<SoundObject>) -> Result<Vec<Outcome>, ObjectError> {
     let ticket = stripes.client.begin_write();
     let session = ticket.id().session;
@@ -392,7 +393,7 @@ async fn store_here(stripes: &Stripes, objects: Vec<SoundObject>) -> Result<Vec<
     let mut held = Vec::with_capacity(objects.len());
     for (object, ordinal) in objects.into_iter().zip(0u16..) {
         let SoundObject { mut to, purpose, data, memory } = object;
-        let length = u32::try_from(data.len()).expect("a flush that stands here is short");
+        let length = u32::try_from(data.len()).expect("an inline batch is small");
         let id = ExtentId { write: ticket.id(), ordinal };
         let written = match to.cipher.take() {
             None => Vec::from(data),
@@ -406,7 +407,7 @@ async fn store_here(stripes: &Stripes, objects: Vec<SoundObject>) -> Result<Vec<
         operations.push(purpose.operation(to, NewContent::Extents(vec![extent]), session));
         held.push(memory);
     }
-    // The log has a copy of the operations, and bounds of its own.
+    // The log copies the operations and has its own memory limits.
     let outcomes = stripes.client.propose(operations).await?;
     drop((ticket, held));
     Ok(outcomes)
@@ -434,6 +435,6 @@ async fn store_in_stripe(stripes: &Stripes, objects: Vec<SoundObject>) -> Result
     let operations = operations.collect();
     let mut placed = [placed];
     let outcomes = stripes.commit(&mut placed, operations).await?;
-    debug_assert!(!outcomes.contains(&Outcome::Refused(Refusal::Depends)), "the stripe was made");
+    debug_assert!(!outcomes.contains(&Outcome::Refused(Refusal::Depends)), "the stripe was created");
     Ok(outcomes)
 }

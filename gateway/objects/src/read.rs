@@ -1,16 +1,17 @@
-//! The bytes of a version, from the places that its rows name.
+//! The read path: locates the extents of a version, reads them and decrypts them.
 //!
-//! Short reads are answered whole. Long ones are a task that reads ahead of the client by one step and no more, in steps
-//! whose memory is reserved before the first one. Places are looked up page by page. Where a drive is away, what is read for
-//! the sake of a lost chunk is kept until its own turn comes, if there is memory to spare.
+//! Short reads are buffered. A long read runs in a task that stays one step ahead of the client, with all memory
+//! reserved before the first step. Locations are looked up a page at a time. In a degraded read, data fetched to
+//! reconstruct a missing chunk is kept for later steps if memory allows.
 //!
-//! A read always holds a view that references its content, so none of its chunks is collected (invariant 7). A view also holds back
-//! the collection of all later garbage, so a long read regularly moves to a fresh one. If its content has been deleted, it keeps the
-//! old view, and is ended if drives are short of room.
+//! A read always holds a view that references its content, so none of its chunks is garbage-collected (invariant 7). A
+//! view also delays the collection of all later garbage, so a long read regularly moves to a fresh one. If its content
+//! has been deleted, it keeps the old view, and is aborted if the drives are low on free space.
 //!
-//! What is encrypted is decrypted last, behind every check: drives, repair and hedged reads know nothing of it.
+//! Decryption comes last, after all integrity checks. Drives, repair and hedged reads see only ciphertext.
 //!
-//! Whatever fails behind the first byte breaks the connection: never a wrong byte, never a short success (invariant 2).
+//! A failure after the first byte aborts the connection. A read never returns wrong bytes or a truncated success
+//! (invariant 2).
 
 use core::ops::Range;
 use core::pin::Pin;
@@ -37,59 +38,57 @@ use tokio::time::{Instant, MissedTickBehavior};
 use crate::budget::{MemoryBudget, Reservation};
 use crate::error::ObjectError;
 
-/// Reads of at most this many bytes are answered whole: no task, no queue.
+/// Reads up to this size are buffered, without a task or a queue.
 const WHOLE_BYTES_MAX: u64 = 64 * KIB;
 
-/// The longest step of a long read: read, checked and sent, it stays in the caches nearest to a core. With 4 MiB each of the three
-/// fetched it from memory again, and took half as much time more.
+/// The largest step of a long read. It stays in the core's caches while it is read, verified and sent. With 4 MiB, each
+/// stage reloaded it from memory and took 50% longer.
 const STEP_BYTES_MAX: u64 = 512 * KIB;
 
-/// The shortest step that a full budget still gives: as much as one block of a large stripe, four times.
+/// The step size under memory pressure: four blocks of a large stripe.
 const STEP_BYTES_MIN: u64 = 256 * KIB;
 
-/// What a long read holds: a step that is being read, one that waits, one that is being sent.
+/// A long read holds three steps: one being read, one queued and one being sent.
 const STEPS_HELD: u64 = 3;
 
-/// Into how many parts what is free is divided, so that no read takes all of it.
+/// A step takes at most this fraction (1/n) of the free budget, so that no read takes all of it.
 const BUDGET_SHARES: u64 = 16;
 
-/// How many places are looked up at a time.
+/// The number of locations per lookup.
 const PLACES_MAX: usize = 16;
 
-/// How long a client may take over one object.
+/// The time limit for one download.
 const READ_TIME_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// How often a long read moves to a fresh view.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How many renewals a read of deleted content may miss while drives are short of room. The next one ends it.
+/// How many renewals a read of deleted content may miss while the drives are low on free space. The next miss aborts
+/// it.
 const MISSED_RENEWALS_MAX: u32 = 2;
 
-/// The bytes of a version, and the rows that say where they are: what those name is kept for as long as they are held.
+/// The data of a version. Its chunks are not garbage-collected while the view is held.
 #[derive(Debug, Clone)]
 pub struct ReadSource {
-    /// The rows.
     pub view: View,
-    /// Where they begin to say it.
     pub content: Content,
-    /// What the bytes are encrypted with; none where they lie as they were sent.
+    /// The data key, or `None` if the data is not encrypted.
     pub cipher: Option<DataKey>,
 }
 
-/// Reads objects. Cheap to share.
+/// Reads object data. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct ObjectReader {
-    /// Where rows are looked up again.
+    /// Provides fresh metadata views.
     pub client: Client,
-    /// Reads stripes.
     pub stripes: StripeReader,
-    /// Where they are decrypted.
+    /// The pool for decryption.
     pub pool: CodingPool,
-    /// The memory of long reads.
+    /// The memory budget for reads.
     pub budget: MemoryBudget,
 }
 
-/// Bytes with the memory that was reserved for them; it goes back when the last of them was sent.
+/// Bytes together with their reservation, which is released once they have been sent.
 struct HeldBytes {
     bytes: Bytes,
     _memory: Reservation,
@@ -101,26 +100,26 @@ impl AsRef<[u8]> for HeldBytes {
     }
 }
 
-/// A read that has failed behind its first byte. It breaks the connection.
+/// A read failed after its first byte. The connection must be aborted.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadAborted {
-    /// The bytes could not be read; what happened is in the log.
+    /// The data is unreadable. The cause has been logged.
     #[error("the rest of the object cannot be read")]
     Unreadable,
-    /// The client took too long: an hour, or some seconds if the object was deleted and its space is needed.
+    /// The client exceeded the time limit: an hour, or some seconds if the object was deleted and its space is needed.
     #[error("the object was not read in time")]
     TooSlow,
 }
 
 impl ObjectReader {
-    /// The bytes of a range of a version, which lies inside it. The first of them are read before this returns, so that
-    /// what cannot be read at all is an error and not a broken connection.
+    /// Reads a range that lies within the version. The first step is read before this returns, so that an unreadable
+    /// object yields an error response instead of an aborted connection.
     pub async fn read(&self, of: ReadSource, range: Range<u64>) -> Result<ObjectBody, ObjectError> {
         let length = range.end - range.start;
         if length == 0 {
             return Ok(ObjectBody::Whole(Bytes::new()));
         }
-        // What is decrypted is there twice for a moment.
+        // Decryption briefly needs a second copy.
         let twice = u64::from(of.cipher.is_some());
         if length <= WHOLE_BYTES_MAX {
             let _memory = self.budget.reserve(length * (1 + twice)).await?;
@@ -133,16 +132,16 @@ impl ObjectReader {
         let mut reading = Reading { reader: self.clone(), of, at, end, step, places, ahead: None };
         let first = reading.next().await?;
         let (sender, steps) = mpsc::channel(1);
-        // The stream holds the memory until the client has taken the last byte, or has gone.
+        // The stream holds the reservation until the client has consumed it or disconnected.
         let stream = ObjectStream { left: length, ready: first.into(), steps: Some(steps), _memory: Some(memory) };
         if reading.at < reading.end {
-            // What it holds besides counts for whoever reads.
+            // The task's further reservations are charged to the same access key.
             tokio::spawn(carried(reading.run(sender)));
         }
         Ok(ObjectBody::Streaming(stream))
     }
 
-    /// A short range in one piece.
+    /// Reads a short range into one buffer.
     async fn whole(&self, of: &ReadSource, range: Range<u64>) -> Result<Bytes, ObjectError> {
         let length = (range.end - range.start) as usize;
         let mut at = range.start;
@@ -161,12 +160,12 @@ impl ObjectReader {
             }
         }
         if gathered.len() != length {
-            return Err(contradiction("places name another number of bytes").into());
+            return Err(contradiction("the extents do not add up to the requested length").into());
         }
         Ok(gathered.freeze())
     }
 
-    /// A range of the object that lies in one place.
+    /// Reads a range within one location, and retries if its chunks have moved.
     async fn part(&self, of: &ReadSource, place: &LocatedRange, range: Range<u64>) -> Result<Vec<Bytes>, ObjectError> {
         match self.part_of(of.cipher.as_ref(), place, &range).await {
             Err(error) if error.may_have_moved() => Box::pin(self.part_moved(of, range, error)).await,
@@ -180,10 +179,10 @@ impl ObjectReader {
         place: &LocatedRange,
         range: &Range<u64>,
     ) -> Result<Vec<Bytes>, ReadStripeError> {
-        assert!(range.start >= place.object_offset, "a range of the object inside the place");
+        assert!(range.start >= place.object_offset, "the range lies within the location");
         let within = range.start - place.object_offset;
         let length = range.end - range.start;
-        assert!(within + length <= u64::from(place.length), "a range of the object inside the place");
+        assert!(within + length <= u64::from(place.length), "the range lies within the location");
         let parts = match &place.place {
             LocatedPlace::Here(bytes) => vec![bytes.slice(within as usize..(within + length) as usize)],
             LocatedPlace::Stripe { id, row, offset } => {
@@ -193,7 +192,7 @@ impl ObjectReader {
         Ok(self.plain(cipher, place, within, parts).await)
     }
 
-    /// Bytes of a place, which begin at `within` there, as they were before they were encrypted, if they were.
+    /// Decrypts bytes that start at offset `within` of a location, if the object is encrypted.
     async fn plain(
         &self,
         cipher: Option<&DataKey>,
@@ -210,7 +209,7 @@ impl ObjectReader {
         }
     }
 
-    /// Bytes of an extent, the first of which is the one at `begin`, as they were before they were encrypted.
+    /// Decrypts bytes that start at offset `begin` of an extent.
     async fn decrypted(&self, cipher: DataKey, extent: ExtentId, begin: u64, parts: Vec<Bytes>) -> Bytes {
         let length: usize = parts.iter().map(Bytes::len).sum();
         let decrypt = move || {
@@ -225,7 +224,7 @@ impl ObjectReader {
         self.pool.run(length, decrypt).await
     }
 
-    /// The next bytes of what is left of a place that is read in order: at least one, and at most a step.
+    /// Sequentially reads the next bytes of a location: at least one, and at most `step`.
     async fn step_of(
         &self,
         cipher: Option<&DataKey>,
@@ -250,15 +249,15 @@ impl ObjectReader {
         Ok(self.plain(cipher, place, within, parts).await)
     }
 
-    /// The same range from where it is now. The version is still the one that the old view shows: extents never change,
-    /// only their places do.
+    /// Rereads a range from its locations in a fresh view. This returns the same version, because extents can move but
+    /// never change.
     async fn part_moved(
         &self,
         of: &ReadSource,
         range: Range<u64>,
         error: ReadStripeError,
     ) -> Result<Vec<Bytes>, ObjectError> {
-        tracing::debug!(%error, "a place is looked up again");
+        tracing::debug!(%error, "a read failed; looking up its location again");
         let now = self.client.read().await?;
         if now.index() == of.view.index() {
             return Err(error.into());
@@ -266,7 +265,7 @@ impl ObjectReader {
         let mut parts = Vec::new();
         let mut at = range.start;
         while at < range.end {
-            // Who deleted the object meanwhile deleted its places from the newer rows; the old ones were tried.
+            // If the object has been deleted, the fresh view has no locations, and the old ones have already failed.
             let Ok(places) = locate(&now, &of.content, at..range.end) else { return Err(error.into()) };
             for place in places {
                 let end = at + u64::from(place.length);
@@ -283,7 +282,7 @@ fn stripe_places(id: StripeId, row: &StripeRow) -> StripePlaces {
     StripePlaces { id, shape: row.shape, positions: positions.collect() }
 }
 
-/// The places of a range, in order and without a gap, the first of them beginning where the range does. At least one.
+/// Returns one or more contiguous locations, beginning at the start of the range.
 pub(crate) fn locate<S: RowSource + ?Sized>(
     rows: &S,
     content: &Content,
@@ -293,12 +292,12 @@ pub(crate) fn locate<S: RowSource + ?Sized>(
     let mut at = range.start;
     for place in &places {
         if place.object_offset != at || place.length == 0 {
-            return Err(contradiction("places do not follow one another"));
+            return Err(contradiction("the extents of an object are not contiguous"));
         }
         at += u64::from(place.length);
     }
     if places.is_empty() || at > range.end {
-        return Err(contradiction("places do not cover the object"));
+        return Err(contradiction("the extents do not cover the object"));
     }
     Ok(places)
 }
@@ -320,13 +319,13 @@ fn contradiction(what: &str) -> RowError {
     RowError::Damaged { key: String::new(), what: what.to_owned() }
 }
 
-/// What was read of a place before its turn, with the memory that was reserved for it.
+/// Data that a degraded read fetched early, with its reservation.
 struct HeldAhead {
     ahead: Ahead,
     _memory: Reservation,
 }
 
-/// A long read: where it stands.
+/// The state of a long read.
 struct Reading {
     reader: ObjectReader,
     of: ReadSource,
@@ -334,17 +333,17 @@ struct Reading {
     end: u64,
     step: u64,
     places: VecDeque<LocatedRange>,
-    /// Of the first of these places.
+    /// Read-ahead data for the first location.
     ahead: Option<HeldAhead>,
 }
 
 impl Reading {
-    /// The next step, which ends where a place ends.
+    /// Reads the next step, which never crosses the end of a location.
     async fn next(&mut self) -> Result<Vec<Bytes>, ObjectError> {
         if self.places.is_empty() {
             self.places = locate(&self.of.view, &self.of.content, self.at..self.end)?.into();
         }
-        let place = self.places.front().expect("a range has at least one place");
+        let place = self.places.front().expect("a range has at least one location");
         let left = self.at..place.object_offset + u64::from(place.length);
         let cipher = self.of.cipher.as_ref();
         let parts = match self.reader.step_of(cipher, place, left.clone(), self.step, &mut self.ahead).await {
@@ -357,7 +356,7 @@ impl Reading {
         let read = parts.iter().map(|part| part.len() as u64).sum::<u64>();
         assert!((1..=self.step).contains(&read), "a step has at least one byte and no more than were reserved");
         self.at += read;
-        assert!(self.at <= left.end, "a step stays inside its place");
+        assert!(self.at <= left.end, "a step stays within its location");
         if self.at == left.end {
             self.places.pop_front();
             self.ahead = None;
@@ -374,7 +373,7 @@ impl Reading {
             false
         });
         if referenced && fresh.index() > self.of.view.index() {
-            // Chunks may have moved, and the fresh view does not protect their old places.
+            // Chunks may have moved, and the fresh view does not protect their old locations.
             self.places.clear();
             self.ahead = None;
             self.of.view = fresh;
@@ -393,7 +392,7 @@ impl Reading {
         let mut missed = 0;
         loop {
             let step = self.next().await.map_err(|fault| {
-                tracing::warn!(%fault, at = self.at, "a read broke off");
+                tracing::warn!(%fault, at = self.at, "aborted a download because object data is unreadable");
                 ReadAborted::Unreadable
             });
             if step.is_err() || self.at == self.end {
@@ -407,7 +406,7 @@ impl Reading {
                 }
                 missed += u32::from(!self.renew_view() && self.reader.client.is_short_of_room());
                 if missed > MISSED_RENEWALS_MAX {
-                    tracing::info!("ended the download of a deleted object because drives are short of room");
+                    tracing::info!("aborted the download of a deleted object because the drives are low on free space");
                     return None;
                 }
             };
@@ -415,21 +414,22 @@ impl Reading {
         }
     }
 
-    /// Reads ahead of the client until the end, or until nobody listens any more.
+    /// Reads ahead of the client until the end of the range, or until the stream is dropped.
     async fn run(self, steps: mpsc::Sender<Result<Vec<Bytes>, ReadAborted>>) {
         let reading = async {
             if let Some(last) = self.send_steps(&steps).await {
-                // The client may have gone.
+                // The client may have disconnected.
                 steps.send(last).await.unwrap_or_default();
             }
         };
         tokio::select! {
             biased;
-            // Also in the middle of a step: its memory has gone back with the stream, and the view holds back collecting.
+            // Stop even in the middle of a step: the reservation was released with the stream, and the view delays
+            // garbage collection.
             () = steps.closed() => {}
             () = reading => {}
-            // The queue is full, or the client would not have been too slow. The end of the queue says the same.
-            () = tokio::time::sleep(READ_TIME_MAX) => tracing::debug!("a client was too slow"),
+            // The queue is full, so no error can be sent. The stream reports a closed queue as `TooSlow`.
+            () = tokio::time::sleep(READ_TIME_MAX) => tracing::debug!("aborted a download that exceeded the time limit"),
         }
     }
 }
@@ -460,7 +460,7 @@ pub struct ObjectStream {
     left: u64,
     ready: VecDeque<Bytes>,
     steps: Option<mpsc::Receiver<Result<Vec<Bytes>, ReadAborted>>>,
-    /// Held, not used: given back when the stream is dropped.
+    /// Released when the stream is dropped.
     _memory: Option<Reservation>,
 }
 
@@ -481,7 +481,7 @@ impl Stream for ObjectStream {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Some(Ok(parts))) => self.ready = parts.into(),
                 Poll::Ready(broken) => {
-                    // An end before the last byte is no end: it must not look like a short object.
+                    // A premature end must be an error, so that it cannot be mistaken for a shorter object.
                     self.steps = None;
                     let error = broken.and_then(Result::err).unwrap_or(ReadAborted::TooSlow);
                     return Poll::Ready(Some(Err(error)));
@@ -498,7 +498,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_early_end_is_an_error_and_not_a_short_object() {
+    async fn premature_end_is_an_error() {
         let (sender, steps) = mpsc::channel(1);
         let ready = VecDeque::from([Bytes::from_static(b"abc")]);
         let mut stream = ObjectStream { left: 6, ready, steps: Some(steps), _memory: None };
@@ -509,7 +509,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_whole_object_ends() {
+    async fn complete_stream_ends_cleanly() {
         let (sender, steps) = mpsc::channel(1);
         let mut stream = ObjectStream { left: 3, ready: VecDeque::new(), steps: Some(steps), _memory: None };
         sender.send(Ok(vec![Bytes::from_static(b"ab"), Bytes::from_static(b"c")])).await.unwrap();

@@ -1,8 +1,8 @@
-//! Copies whose bytes are to lie in another way than those of their source: read, and stored as if a client had sent them.
+//! Copy by rewrite: when a copy needs another profile or encryption, the source is read and stored like an upload.
 //!
-//! Whether they are is asked of the extents. The source itself says what was asked for when it was made, and its bucket may have
-//! been written anew for another storage class since then: a copy that went by that could come to survive fewer losses than
-//! everything around it.
+//! The decision is based on the source's extents. Its attributes only record the storage class at creation, and its
+//! bucket may have been converted since. A copy that trusted them could end up with less redundancy than its profile
+//! requires.
 
 use core::ops::Range;
 
@@ -18,7 +18,7 @@ use crate::read::{self, ReadSource};
 use crate::store::ObjectStore;
 use crate::upload::UploadBody;
 
-/// Whether bytes lie as a profile asks: written for it, and so that they survive as many losses as it promises today.
+/// Whether a range was written for `profile` and has at least as much parity as the profile now requires.
 pub fn matches_profile<S: RowSource + ?Sized>(
     rows: &S,
     content: &Content,
@@ -29,7 +29,7 @@ pub fn matches_profile<S: RowSource + ?Sized>(
     let asked = asked.ok_or_else(|| RowError::missing::<ProfileRow>(&ProfileRow::key(&profile)))?.geometry;
     let fits = |place: &LocatedRange| {
         let survives = match &place.place {
-            // In the metadata, until they are packed as their profile asks.
+            // Inline extents are later packed according to their profile.
             LocatedPlace::Here(_) => true,
             LocatedPlace::Stripe { row, .. } => row.shape.geometry.m() >= asked.m(),
         };
@@ -47,8 +47,8 @@ pub fn matches_profile<S: RowSource + ?Sized>(
     Ok(true)
 }
 
-/// Bytes of a version as a body on its way in, whose checksum is of this kind, where one is named. What becomes of the version
-/// meanwhile makes no difference: its rows are held until the last byte was read.
+/// Returns a range of a version as an upload body, optionally with a checksum algorithm. The view is held until the
+/// last byte, so concurrent changes to the version have no effect.
 pub async fn source_body(
     store: &ObjectStore,
     source: ReadSource,
@@ -64,11 +64,12 @@ pub async fn source_body(
     })
 }
 
-/// What is said where such a body was not stored. The client sent none: what broke off is a read of ours, and it may ask again.
+/// Converts an error from storing a [`source_body`]. A body error is a failed read on the server, not the client's
+/// mistake, and can be retried.
 pub fn source_error(fault: ObjectError) -> ObjectError {
     match fault {
         ObjectError::Upload(broken) => {
-            ObjectError::Unavailable(format!("the source was not read to its end: {broken}"))
+            ObjectError::Unavailable(format!("cannot read the copy source: {broken}"))
         }
         fault => fault,
     }
@@ -90,7 +91,7 @@ mod tests {
         rows.0.insert(R::key(key), row.encode());
     }
 
-    /// An extent of ten bytes: in a stripe of this geometry, or in its row.
+    /// Creates a 10-byte extent in a stripe of this geometry, or inline.
     fn extent(rows: &mut MapRows, counter: u64, profile: ProfileId, geometry: Option<&str>) -> ExtentRange {
         let write = WriteId { session: SessionId(3), counter };
         let place = match geometry {
@@ -113,17 +114,17 @@ mod tests {
     }
 
     #[test]
-    fn bytes_fit_what_they_were_written_for_while_they_survive_as_much() {
+    fn extents_match_profile_only_with_enough_parity() {
         let mut rows = MapRows::default();
         for (id, class, geometry) in [(ProfileId::STANDARD, "STANDARD", "4+2"), (THIN, "THIN", "5+1")] {
             put(&mut rows, &id, &ProfileRow { class: class.into(), geometry: geometry.parse().unwrap() });
         }
         let content = Content::Ranges(vec![
             extent(&mut rows, 1, ProfileId::STANDARD, None),
-            // Four drives were there.
+            // Written while only four drives were available.
             extent(&mut rows, 2, ProfileId::STANDARD, Some("2+2")),
             extent(&mut rows, 3, THIN, Some("5+1")),
-            // From before STANDARD promised as much.
+            // Written before the parity of STANDARD was raised.
             extent(&mut rows, 4, ProfileId::STANDARD, Some("2+1")),
         ]);
         for (range, profile, expected) in [
@@ -141,6 +142,6 @@ mod tests {
                 "{range:?} {profile:?}"
             );
         }
-        assert!(matches_profile(&rows, &content, 0..1, ProfileId(9)).is_err(), "a profile that is asked for is there");
+        assert!(matches_profile(&rows, &content, 0..1, ProfileId(9)).is_err(), "an unknown profile is an error");
     }
 }

@@ -1,7 +1,7 @@
-//! Work that somebody waits for, and that is finished even if he goes away.
+//! A cancellation-safe future: the work completes even if the caller is dropped.
 //!
-//! It runs in the task that waits: nobody has to be woken to begin it, and nobody to hear of its end. Only where the waiting ends
-//! first, as it does when a client vanishes, the work goes on in a task of its own.
+//! The work runs in the caller's task, which saves two wakeups. It moves to a task of its own only if the caller is
+//! dropped first, for example when a client disconnects.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -10,11 +10,11 @@ use std::task::{Context, Poll};
 use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 
-/// Work under way; nothing once it is done.
+/// Holds the work until it has completed.
 pub(crate) struct RunToCompletion<T: Send + 'static>(Option<BoxFuture<'static, T>>);
 
 impl<T: Send + 'static> RunToCompletion<T> {
-    /// Begins when it is waited for.
+    /// The work starts when it is first polled.
     pub(crate) fn new(work: impl Future<Output = T> + Send + 'static) -> Self {
         Self(Some(Box::pin(work)))
     }
@@ -24,8 +24,8 @@ impl<T: Send + 'static> Future for RunToCompletion<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
-        // Taken out meanwhile: what has panicked is not gone on with.
-        let mut work = self.0.take().expect("nobody waits again for what is done");
+        // Taken out while it is polled, so that work that panicked is not spawned on drop.
+        let mut work = self.0.take().expect("polled after completion");
         let done = work.as_mut().poll(context);
         if done.is_pending() {
             self.0 = Some(work);
@@ -36,7 +36,7 @@ impl<T: Send + 'static> Future for RunToCompletion<T> {
 
 impl<T: Send + 'static> Drop for RunToCompletion<T> {
     fn drop(&mut self) {
-        // Without a runtime everything has ended.
+        // Without a runtime, the process is shutting down.
         if let (Some(work), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
             runtime.spawn(work);
         }
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_waits_has_the_result() {
+    async fn caller_receives_result() {
         let (go, gone) = oneshot::channel::<u64>();
         let mut work = RunToCompletion::new(async { gone.await.unwrap() + 1 });
         assert_eq!((&mut work).now_or_never(), None);
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_nobody_waits_for_any_more_is_finished() {
+    async fn work_completes_after_caller_is_dropped() {
         let (go, gone) = oneshot::channel::<u64>();
         let (done, result) = oneshot::channel();
         let mut work = RunToCompletion::new(async { done.send(gone.await.unwrap() + 1).unwrap() });

@@ -107,7 +107,7 @@ impl ObjectStore {
         Box::pin(write::store(self, authorization, body, to, entry))
     }
 
-    /// Commits an object or part whose data is already stored, such as a copy. A refusal is returned as an outcome.
+    /// Commits an object or part whose data is already stored, such as a copy. A rejection is returned as an outcome.
     pub async fn commit(
         &self,
         authorization: &mut dyn Reauthorize,

@@ -78,8 +78,8 @@ pub async fn pace() {
     }
 }
 
-/// Like [`pace`], between the evaluations of one request. The request holds memory and a metadata view, so the wait counts as a wait
-/// for the client: it can time out or be evicted. Returns false if that has happened.
+/// Like [`wait_if_throttled`], between the evaluations of one request. The request holds memory and a metadata view, so
+/// the wait counts as a wait for the client: it can time out or be evicted. Returns false if that has happened.
 pub async fn pace_between_evaluations() -> bool {
     let Some(transfer) = current().filter(|transfer| transfer.steps.load(Relaxed) >= STEPS_PER_PASS) else {
         return true;
@@ -167,7 +167,7 @@ impl Transfer {
         self.bytes.load(Relaxed)
     }
 
-    /// Starts the response. It has a timeout of its own, so that a client is told that its request timed out.
+    /// Starts the response. It has its own timeout, so that a request timeout can still be reported to the client.
     pub fn begin_response(&self) {
         let mut sampled = self.sampled();
         *sampled = Sampled { responding: true, bytes: self.bytes(), ..Sampled::default() };
@@ -247,7 +247,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[tokio::test]
-    async fn a_cancelled_request_stops_evaluating_policies() {
+    async fn cancelled_request_stops_evaluating_policies() {
         let transfer = Arc::new(Transfer::default());
         let evaluate = async || {
             charge(STEPS_PER_PASS as usize);
@@ -268,14 +268,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_transfer_below_the_minimum_rate_times_out() {
+    fn only_transfer_below_minimum_rate_times_out() {
         assert_eq!(seconds_until_timeout(&Transfer::default(), 0), Some(60));
         assert_eq!(seconds_until_timeout(&Transfer::default(), 512), Some(120));
         assert_eq!(seconds_until_timeout(&Transfer::default(), 1024), None);
     }
 
     #[test]
-    fn a_fast_start_earns_no_credit() {
+    fn fast_start_earns_no_credit() {
         let transfer = Transfer::default();
         assert_eq!(seconds_until_timeout(&transfer, 1 << 30), None);
         assert_eq!(seconds_until_timeout(&transfer, 0), Some(60));

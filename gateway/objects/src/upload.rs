@@ -1,4 +1,4 @@
-//! A body as it arrives: counted against its declared length, hashed, and in the end compared with what was promised.
+//! An incoming body: enforces its declared length and verifies its digests at the end.
 
 use core::future::poll_fn;
 use core::pin::Pin;
@@ -23,18 +23,18 @@ pub type TrailerSource = Box<dyn FnOnce(ChecksumKind) -> TrailingChecksum + Send
 /// The body of an object or part that is being received.
 pub struct UploadBody {
     stream: ByteStream,
-    /// What came with the last read and was not asked for yet.
+    /// Bytes that have been received but not yet consumed.
     rest: Bytes,
     /// The frame after `rest`, if [`Self::wait_for_data`] has read one.
     ahead: Bytes,
-    /// Exactly, or at most where the end is not known.
+    /// The remaining bytes. An upper bound if the length is unknown.
     left: u64,
     length_at_end: bool,
     expected_digests: ExpectedDigests,
     trailers: Option<TrailerSource>,
 }
 
-/// What was promised of a body that has come to its end.
+/// The expected digests of a completely received body, including its trailer.
 #[derive(Debug, Clone)]
 pub struct FinishedUpload {
     expected_digests: ExpectedDigests,
@@ -42,7 +42,7 @@ pub struct FinishedUpload {
 }
 
 impl FinishedUpload {
-    /// Makes sure that the body is what was promised. The ETag and the checksum to keep with it.
+    /// Verifies the computed digests, and returns the ETag and checksum to store.
     pub fn verify(&self, digests: &Digests) -> Result<(Etag, Option<Checksum>), ObjectError> {
         let checksum = self.expected_digests.verify(digests, self.trailers.as_ref())?;
         Ok((Etag { md5: digests.md5, parts: None }, Some(checksum)))
@@ -77,18 +77,17 @@ impl UploadBody {
         Self { trailers: Some(trailer), ..self }
     }
 
-    /// Has this checksum computed where the client named none.
+    /// Uses this checksum algorithm if the client requested none.
     pub fn with_default_kind(mut self, kind: ChecksumKind) -> Self {
         self.expected_digests = self.expected_digests.with_default_kind(kind);
         self
     }
 
-    /// How many bytes are still to come; at most so many, where the length is known at the end.
+    /// The remaining bytes. An upper bound if the length is unknown.
     pub fn left(&self) -> u64 {
         self.left
     }
 
-    /// What was promised.
     pub fn expected_digests(&self) -> &ExpectedDigests {
         &self.expected_digests
     }
@@ -126,15 +125,15 @@ impl UploadBody {
         Ok(())
     }
 
-    /// The next bytes, exactly so many, in one piece; fewer only where the length is known at the end, and this is it. The caller
-    /// reserves memory for them.
+    /// Returns the next `wanted` bytes in one buffer, or fewer at the end of a body of unknown length. The caller
+    /// reserves the memory.
     pub async fn take(&mut self, wanted: u64) -> Result<Bytes, ObjectError> {
         self.take_observed(wanted, |_| ()).await
     }
 
-    /// The same, and each piece is shown as it arrives, while it is near the core.
+    /// Like [`Self::take`], and passes each piece to `observe` while it is still in the CPU cache.
     pub async fn take_observed(&mut self, wanted: u64, mut show: impl FnMut(&[u8])) -> Result<Bytes, ObjectError> {
-        assert!(wanted > 0 && wanted <= self.left, "nobody asks for more than was declared");
+        assert!(wanted > 0 && wanted <= self.left, "reads stay within the declared length");
         let length = usize::try_from(wanted).expect("an extent fits in memory");
         let Some(first) = self.next().await? else {
             self.left = 0;
@@ -146,7 +145,7 @@ impl UploadBody {
             self.rest = first;
             return Ok(self.rest.split_to(length));
         }
-        // Gathered by copying: slices of the connection's buffers would pin far more than they hold.
+        // Copy the pieces, because slices of the connection's buffers would pin far more memory than they contain.
         let mut gathered = Buffers::shared().take(length);
         let (mut left, mut part) = (length, first);
         loop {
@@ -167,7 +166,7 @@ impl UploadBody {
         Ok(gathered.into_bytes())
     }
 
-    /// Some more bytes, at least one; none at an end that was not known before.
+    /// Returns the next non-empty piece, or `None` at the end of a body of unknown length.
     async fn next(&mut self) -> Result<Option<Bytes>, ObjectError> {
         if let Some(part) = [&mut self.rest, &mut self.ahead].into_iter().find(|part| !part.is_empty()) {
             return Ok(Some(std::mem::take(part)));
@@ -183,18 +182,19 @@ impl UploadBody {
         }
     }
 
-    /// Makes sure that the body ends where it was said to, and that it is [what was promised](FinishedUpload::verify).
+    /// Checks that the body has ended, and [verifies](FinishedUpload::verify) its digests.
     pub async fn finish(self, digests: &Digests) -> Result<(Etag, Option<Checksum>), ObjectError> {
         self.end().await?.verify(digests)
     }
 
-    /// Makes sure that the body ends where it was said to.
+    /// Checks that the body ends at its declared length, and reads the trailer.
     pub async fn end(mut self) -> Result<FinishedUpload, ObjectError> {
-        assert_eq!(self.left, 0, "the end is looked for behind the last byte");
+        assert_eq!(self.left, 0, "the whole body has been consumed");
         if !self.rest.is_empty() || !self.ahead.is_empty() {
             return Err(UploadError::Overlong.into());
         }
-        // The end must be asked for: signatures of the last chunk and of trailers are checked on the way to it.
+        // The stream must be polled to its end, because that verifies the signatures of the last chunk and the
+        // trailers.
         while let Some(part) = self.stream.next().await {
             match part {
                 Ok(part) if part.is_empty() => {}
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn any_cut_of_the_stream_gives_the_same_bytes() {
+    async fn framing_does_not_affect_content() {
         for parts in [&["123456789"][..], &["1", "2345", "", "6789"], &["12345678", "9", ""]] {
             for step in 1..=9 {
                 let (text, etag) = whole(parts, 9, step).await.unwrap();
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_may_say_its_length_with_its_end() {
+    async fn body_of_unknown_length_ends_with_stream() {
         for (parts, most) in [(&["123456789"][..], 9), (&["1", "2345", "", "6789"], 20), (&["12345678", "9", ""], 10)] {
             for step in 1..=21 {
                 let parts: Vec<_> =
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_of_another_length_is_no_object() {
+    async fn length_mismatch_is_rejected() {
         let incomplete = whole(&["1234"], 5, 5).await.unwrap_err();
         assert!(matches!(incomplete, ObjectError::Upload(UploadError::Incomplete)), "{incomplete}");
         for parts in [&["123456"][..], &["12345", "6"]] {

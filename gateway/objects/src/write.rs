@@ -1,12 +1,13 @@
-//! A body on its way to the log: which of three ways it takes.
+//! The write path: routes a body by its size, and commits it.
 //!
 //! ```text
 //! 0 bytes --------------------------------------+--> one operation
-//! up to 1 MiB: packer, many to a stripe --------+
-//! more: large, extents of their own stripes ----+
+//! up to 1 MiB: packer, many per stripe ---------+
+//! larger: one stripe per extent ----------------+
 //! ```
-//! Parts of uploads go the same ways as objects. A part that is small is the only one of its upload, or the last one: a
-//! stripe of its own would be as many small chunks as drives for it, where the packer has room.
+//!
+//! Parts take the same paths as objects. A small part is the only or the last part of its upload, and packing it avoids
+//! a stripe of tiny chunks.
 
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ use crate::upload::UploadBody;
 /// A body that was stored.
 #[derive(Debug)]
 pub struct Stored {
-    /// What came of it: an effect, and no refusal.
+    /// The outcome of the commit.
     pub outcome: Outcome,
     /// The ETag in its stored form, which is encrypted if the body is.
     pub etag: Etag,
@@ -37,7 +38,7 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// Turns a refusal into an error.
+    /// Turns a rejection into an error.
     pub fn accepted(self) -> Result<Self, ObjectError> {
         match self.outcome {
             Outcome::Refused(refusal) => Err(refusal.into()),
@@ -53,7 +54,7 @@ const FORM_SLACK_BYTES: u64 = 64 * 1024;
 /// The outcome after which a request is authorized again and its commit is repeated.
 const STALE: Outcome = Outcome::Refused(Refusal::AuthorizationChanged);
 
-/// Stores a body. `purpose` says what it is, from its length, tag and checksum.
+/// Stores a body. `entry` builds the object or part from its length, ETag and checksum.
 pub async fn store(
     store: &ObjectStore,
     authorized: &mut dyn Reauthorize,
@@ -124,7 +125,7 @@ async fn small(
 ) -> Result<Stored, ObjectError> {
     upload.wait_for_data().await?;
     let size = upload.left();
-    // Where many extents share a stripe, chunks are gathered: the bytes are there twice for a moment, and encrypted besides.
+    // Packing copies the data into the chunks of a shared stripe, and encryption needs another copy.
     let copies = if to.cipher.is_some() { 2 } else { 1 };
     let memory =
         Arc::new(store.write_budget.reserve(copies * size + store.stripes.footprint(to.profile, size)?).await?);
@@ -162,7 +163,7 @@ async fn streamed(
     let (etag, checksum) = upload.finish(&digests).await?;
     let purpose = purpose(streamed.size, etag, checksum.clone());
     let (stripes, mut authorized) = (Arc::clone(&store.stripes), authorized.to_boxed());
-    // A task of its own: the body is complete, and a client that vanishes now must not leave it undecided.
+    // The body is complete, so commit in a separate task that a client disconnect cannot cancel.
     let committed = tokio::spawn(carried(async move {
         loop {
             match streamed.commit(&stripes, to.clone(), purpose.clone()).await? {

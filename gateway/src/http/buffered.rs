@@ -45,7 +45,7 @@ pub fn repeat(head: &request::Parts) -> Request<Body> {
     Request::from_parts(head.clone(), Body::empty())
 }
 
-/// Ties a large buffered response to reserved memory: to `reserved` if that is enough, or to what is free now. If there is none for
+/// Attaches a large buffered response to reserved memory: to `reserved` if that is enough, or to what is free now. If there is none for
 /// the result of a GET, drops the response and returns its length. Never waits.
 pub fn account(
     mut response: HttpResponse,

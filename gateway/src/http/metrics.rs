@@ -133,7 +133,7 @@ impl RequestMetrics {
              operation was known";
         registry.register("requests", requests, self.requests.clone());
         registry.register("request_seconds", "Seconds until the response began, by operation", self.seconds.clone());
-        registry.register("requests_under_way", "Requests whose response has not begun", self.under_way.clone());
+        registry.register("requests_in_flight", "Requests whose response has not begun", self.under_way.clone());
         let received = "Bytes read from request bodies";
         registry.register("received_bytes", received, self.received_bytes.clone());
         let sent = "Declared bytes of response bodies";
@@ -187,8 +187,8 @@ mod tests {
     fn request_is_in_flight_until_guard_is_dropped() {
         let traffic = RequestMetrics::default();
         let (one, other) = (traffic.begin(), traffic.clone().begin());
-        assert!(told(&traffic).contains("cairn_requests_under_way 2"));
+        assert!(told(&traffic).contains("cairn_requests_in_flight 2"));
         drop((one, other));
-        assert!(told(&traffic).contains("cairn_requests_under_way 0"));
+        assert!(told(&traffic).contains("cairn_requests_in_flight 0"));
     }
 }

@@ -1,7 +1,7 @@
-//! Connections: accepting them, bounding them, and letting them end.
+//! The HTTP server: accepts connections, enforces their limits, and shuts them down.
 //!
-//! The listener always accepts. At the limit, [`Slots`] decides which connection makes room. One watchdog per listener enforces all
-//! timeouts and reclaims memory, so that requests need no timers. See `docs/operations/limits.md`.
+//! The listener always accepts. At the limit, [`Slots`] decides which connection is evicted. One watchdog per listener
+//! enforces all timeouts and reclaims memory, so that requests need no timers. See `docs/operations/limits.md`.
 
 mod connection;
 mod metered;
@@ -35,27 +35,27 @@ use crate::http::tls::Tls;
 /// How often the watchdog runs. It counts rounds and not time, so a stall of the server is not held against clients.
 const WATCHDOG_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The most headers of a request. S3 allows 2 KiB of metadata, which may be hundreds of short pairs.
+/// The maximum number of request headers. S3 allows 2 KiB of metadata, which may be hundreds of short pairs.
 const HEADERS_MAX: usize = 512;
 
-/// What a connection reads at once, and so the longest head of a request.
+/// The read buffer size of a connection, which also limits an HTTP/1 request head.
 const READ_BYTES_MAX: usize = 256 * 1024;
 
-/// How much of an answer waits in the kernel, beside what is on its way. Left alone that is MiB for each slow client: outside every
-/// budget, and gone from the processor's caches when it is sent.
+/// `TCP_NOTSENT_LOWAT`. Without it, the kernel buffers megabytes for each slow client, outside every memory budget, and
+/// the data has left the CPU caches by the time it is sent.
 const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 
-/// The longest head of a request over HTTP/2.
+/// The maximum size of an HTTP/2 request head.
 const HEADER_BYTES_MAX: u32 = 64 * 1024;
 
-/// The most requests at a time on one connection over HTTP/2.
+/// The maximum number of concurrent streams on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 128;
 
-/// How long open connections may take to be asked once more, when no others are taken. A client that sends one request after the other
-/// hears with an answer that its connection ends; its next request would else come into one that is being closed as idle.
+/// How long open connections may send one more request after the listener has closed. A busy client then gets
+/// `Connection: close` with a response, and its next request does not race with the closing of an idle connection.
 const LAST_REQUESTS: Duration = Duration::from_millis(100);
 
-/// How long to wait after the system had no room for another connection.
+/// How long to wait after `accept` has failed.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The length of the kernel's accept queue. With the default of 128, a burst of connections makes other clients retransmit.
@@ -99,8 +99,8 @@ struct Server {
     streams: Slots<StreamOccupant>,
 }
 
-/// Serves connections until `shutdown` is done, then lets running requests finish within the grace period. Says how many
-/// connections had to be cut.
+/// Serves connections until `shutdown` completes, then lets running requests finish within the grace period. Returns
+/// the number of connections that were aborted.
 pub fn serve(
     listener: TcpListener,
     (service, tls): (Arc<dyn Handler>, Option<Arc<Tls>>),
@@ -128,7 +128,7 @@ pub fn serve(
         tokio::select! {
             biased;
             never = server.watchdog() => match never {},
-            () = renewal => unreachable!("it is renewed for as long as there is somebody to serve"),
+            () = renewal => unreachable!("the certificate reload loop never ends"),
             cut = accept_all(listener, &server, shutdown) => cut,
         }
     })
@@ -202,8 +202,8 @@ impl Server {
             },
         };
         if let Err(error) = ended {
-            // Clients vanish all the time; nobody needs to act on it.
-            tracing::debug!(error, "a connection broke off");
+            // Clients disconnect all the time, so this is not a warning.
+            tracing::debug!(error, "connection ended with an error");
         }
     }
 
@@ -222,7 +222,7 @@ impl Server {
                 Resource::Stream,
             );
             if slot.is_none() {
-                // Without a body, because that would wait for the client and need the slot that was refused.
+                // No body, because sending one would wait for the client and need the slot that was just denied.
                 let mut refusal = Response::new(Metered::new(s3s::Body::empty(), transfer, None));
                 *refusal.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
                 return refusal;
@@ -267,7 +267,7 @@ async fn accept_all(listener: TcpListener, server: &Arc<Server>, mut shutdown: B
         return 0;
     }
     let cut = running.len();
-    tracing::warn!(cut, "connections were cut: their requests took too long to finish");
+    tracing::warn!(cut, "aborted connections whose requests did not finish within the shutdown grace period");
     running.shutdown().await;
     cut
 }
@@ -276,8 +276,8 @@ async fn all_ended(running: &mut JoinSet<()>) {
     while running.join_next().await.is_some() {}
 }
 
-/// Without hyper's flushing for pipelined requests: it copies every body into one buffer, which then stays as long as the
-/// longest step of an answer was, for as long as the connection does; nothing that speaks S3 pipelines.
+/// hyper's `pipeline_flush` stays off. It copies every body into one buffer that keeps its peak size for the life of
+/// the connection, and S3 clients do not pipeline.
 fn builder() -> auto::Builder<StreamExecutor> {
     let mut builder = auto::Builder::new(StreamExecutor);
     // The watchdog bounds the time for a head.
@@ -291,25 +291,24 @@ fn builder() -> auto::Builder<StreamExecutor> {
     builder
 }
 
-/// The next connection.
 async fn accept(listener: &TcpListener, secure: bool) -> (TcpStream, Peer) {
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
-                // An answer's last segment must not wait for the client's acknowledgement of the one before.
+                // Disable Nagle's algorithm, so that the last segment of a response does not wait for an ACK.
                 if let Err(error) = stream.set_nodelay(true) {
-                    tracing::debug!(%error, "a connection was gone before it was served");
+                    tracing::debug!(%error, "connection closed before it was served");
                     continue;
                 }
                 if let Err(error) = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
-                    tracing::debug!(%error, "the kernel keeps as much of an answer as it likes");
+                    tracing::debug!(%error, "cannot set TCP_NOTSENT_LOWAT");
                 }
                 return (stream, Peer { address: peer.ip(), secure });
             }
             Err(error) => {
-                // Out of descriptors, or a client that gave up while it waited. Neither ends the server; the pause keeps
-                // the first from spinning.
-                tracing::warn!(%error, "a connection could not be accepted");
+                // Out of file descriptors, or the client reset the connection. Neither is fatal, and the pause prevents
+                // a busy loop.
+                tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }

@@ -1,12 +1,12 @@
-//! How a gateway that is told to end takes leave of its clients.
+//! Graceful shutdown of a gateway.
 //!
 //! ```text
-//! told to end -> /health/ready says why not, and each answer ends its connection
-//!             -> where somebody goes by that: serves on, until he has noticed
-//!             -> no more connections; who has one is answered once more, and running requests finish  (server)
+//! shutdown begins -> /health/ready fails, and each response closes its connection
+//!                 -> if readiness is being polled: keep serving for the drain delay
+//!                 -> stop accepting; running requests finish (see `server`)
 //! ```
-//! A balancer sends requests until it has asked several times whether it should, and heard that it should not. A gateway that nobody
-//! asks ends without that wait.
+//! A load balancer keeps sending requests until several probes have failed. A gateway that is not being probed skips
+//! the delay.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -14,48 +14,46 @@ use std::time::Duration;
 use cairn_core::{Clock, Elapsed};
 use tokio_util::sync::CancellationToken;
 
-/// Who asks less often than this whether a gateway is ready sends no requests by the answer.
+/// If the last readiness probe is older than this, assume that there is no load balancer.
 const ASKED_EVERY_MAX: Duration = Duration::from_secs(30);
 
-/// Whether a gateway is leaving, and who has to notice.
+/// The shutdown state of a gateway.
 #[derive(Debug)]
 pub struct Shutdown {
     patience: Duration,
     clock: Arc<dyn Clock>,
-    /// When somebody last asked whether requests can be answered.
     asked: Mutex<Option<Elapsed>>,
     begun: CancellationToken,
     hurried: CancellationToken,
 }
 
 impl Shutdown {
-    /// A gateway that stays. When it leaves, balancers have `patience` to notice.
+    /// `drain_delay` is the time that load balancers get to notice a shutdown.
     pub fn new(patience: Duration, clock: Arc<dyn Clock>) -> Self {
         let (begun, hurried) = (CancellationToken::new(), CancellationToken::new());
         Self { patience, clock, asked: Mutex::default(), begun, hurried }
     }
 
-    /// Takes note of a question whether requests can be answered.
+    /// Records a readiness probe.
     pub fn record_probe(&self) {
         *self.asked.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.clock.elapsed());
     }
 
-    /// From now on whoever asks is told.
+    /// Makes readiness probes fail from now on.
     pub fn begin(&self) {
         self.begun.cancel();
     }
 
-    /// Whether it has begun.
     pub fn is_draining(&self) -> bool {
         self.begun.is_cancelled()
     }
 
-    /// No more time is left to anybody.
+    /// Ends the drain delay early.
     pub fn skip_delay(&self) {
         self.hurried.cancel();
     }
 
-    /// Begins, and waits until whoever sends requests by what he is told has had the time to notice.
+    /// Begins the shutdown, and waits for the drain delay if readiness was probed recently.
     pub async fn drained(&self) {
         self.begin();
         let asked = *self.asked.lock().unwrap_or_else(PoisonError::into_inner);
@@ -84,18 +82,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn time_is_left_to_who_asks_and_to_nobody_else() {
+    async fn drain_delay_applies_only_after_recent_probe() {
         let clock = ManualClock::at(WallTime(0));
         let leaving = Shutdown::new(PATIENCE, clock.clone());
         assert!(!leaving.is_draining());
-        assert_eq!(waited(&leaving).await, Duration::ZERO, "nobody has asked");
+        assert_eq!(waited(&leaving).await, Duration::ZERO, "never probed");
         leaving.record_probe();
         clock.advance(ASKED_EVERY_MAX / 2);
         assert!(waited(&leaving).await >= PATIENCE);
         clock.advance(ASKED_EVERY_MAX / 2);
-        assert_eq!(waited(&leaving).await, Duration::ZERO, "nobody asks any more");
+        assert_eq!(waited(&leaving).await, Duration::ZERO, "the last probe is too old");
         leaving.record_probe();
         leaving.skip_delay();
-        assert_eq!(waited(&leaving).await, Duration::ZERO, "it was told to hurry");
+        assert_eq!(waited(&leaving).await, Duration::ZERO, "the delay was skipped");
     }
 }

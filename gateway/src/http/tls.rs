@@ -1,11 +1,7 @@
-//! TLS for clients: a certificate and its key from files, taken anew when they change.
+//! TLS for clients, with a certificate and key that are reloaded when their files change.
 //!
-//! ```text
-//! accept -> patience -> [handshake, with the certificate of this moment] -> HTTP/1.1
-//!                                ^
-//! files, looked at every 10 s ---+    what cannot be used is said, and the one before stays
-//! ```
-//! So a certificate is renewed by replacing two files. Connections that are open keep what they began with.
+//! The files are polled every 10 seconds, so a certificate is renewed by replacing them. If the new files are unusable,
+//! a warning is logged and the previous certificate stays in use. Open connections are not affected.
 
 mod validity;
 
@@ -28,60 +24,53 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use zeroize::Zeroizing;
 
-/// How often the files are looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
-/// No certificate with its chain is longer.
+/// Size limit for a certificate chain or key file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// How long a client may take for its handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
-/// Where certificate and key are.
+/// The paths of a certificate and its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The certificate, and behind it those that it is signed by, as PEM.
+    /// The PEM certificate, followed by its chain.
     pub certificate: PathBuf,
-    /// Its private key, as PEM.
+    /// The PEM private key.
     pub key: PathBuf,
 }
 
-/// Why a certificate cannot be used. Mend the files.
+/// Why a certificate or key file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A file cannot be read.
     #[error("{path}: {source}", path = path.display())]
     File {
-        /// Which file.
         path: PathBuf,
-        /// Why.
         source: io::Error,
     },
-    /// A file does not hold what it should.
+    /// The content of a file is invalid.
     #[error("{path}: {what}", path = path.display())]
     Malformed {
-        /// Which file.
         path: PathBuf,
-        /// What is wrong with it.
         what: String,
     },
-    /// Everybody on the machine may read the key.
-    #[error("{path} can be read by everybody: run `chmod o-rwx {path}`", path = .0.display())]
+    /// The key file is accessible to all users.
+    #[error("{path} is readable by all users: run `chmod o-rwx {path}`", path = .0.display())]
     Open(PathBuf),
 }
 
-/// What was read, and a hash of it to tell whether it is still the same. The key's text is not kept.
+/// A loaded certificate. The PEM text of the key is not kept.
 #[derive(Debug, Clone)]
 pub struct Certificate {
-    /// The certificate, those that it is signed by, and its key.
+    /// The certificate chain and its key.
     pub certified: Arc<CertifiedKey>,
-    /// What both files are to be recognised by.
+    /// Hash of both files, to detect changes.
     pub hash: [u8; 32],
-    /// Until when it is valid; none where it does not say so in a way that is understood.
+    /// The expiry time, or `None` if it cannot be parsed.
     pub valid_until: Option<WallTime>,
 }
 
-/// The certificate of this moment.
+/// The certificate in use.
 #[derive(Debug)]
 struct Current(RwLock<Certificate>);
 
@@ -91,7 +80,7 @@ impl ResolvesServerCert for Current {
     }
 }
 
-/// TLS as a gateway speaks it.
+/// The TLS acceptor of a gateway.
 pub struct Tls {
     files: TlsFiles,
     provider: Arc<CryptoProvider>,
@@ -100,54 +89,53 @@ pub struct Tls {
 }
 
 impl core::fmt::Debug for Tls {
-    /// Without the key.
+    /// Omits the key.
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.debug_struct("Tls").field("files", &self.files).finish_non_exhaustive()
     }
 }
 
-/// What TLS is computed with.
+/// The cryptography provider for all TLS connections.
 #[expect(
     deprecated,
-    reason = "it is so for want of key exchanges against quantum computers; those take a provider with a build of its own"
+    reason = "deprecated only for its lack of post-quantum key exchange; the alternative provider needs its own \
+     native build"
 )]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
 impl Tls {
-    /// Reads the files.
     pub fn open(files: TlsFiles) -> Result<Arc<Self>, TlsError> {
         let provider = provider();
         let current = Arc::new(Current(RwLock::new(files.read(&provider)?)));
         let config = ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
-        let config = config.expect("the provider speaks TLS 1.2 and 1.3").with_no_client_auth();
+        let config = config.expect("the provider supports TLS 1.2 and 1.3").with_no_client_auth();
         let mut config = config.with_cert_resolver(current.clone());
-        // As AWS does. Over HTTP/2 some clients wait a second for leave to send each body, which hyper gives by itself only over
-        // HTTP/1.1.
+        // HTTP/1.1 only, like AWS. Some clients wait a second for `100 Continue` before each body, and hyper sends that
+        // automatically only over HTTP/1.1.
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(Arc::new(Self { files, provider, current, acceptor: TlsAcceptor::from(Arc::new(config)) }))
     }
 
-    /// Where certificate and key are.
     pub fn files(&self) -> &TlsFiles {
         &self.files
     }
 
-    /// Until when the certificate of this moment is valid.
+    /// When the current certificate expires.
     pub fn valid_until(&self) -> Option<WallTime> {
         self.current.0.read().unwrap_or_else(PoisonError::into_inner).valid_until
     }
 
-    /// Greets a client.
+    /// Performs the server side of the handshake.
     pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> io::Result<TlsStream<S>> {
         match tokio::time::timeout(HANDSHAKE_MAX, self.acceptor.accept(stream)).await {
             Ok(greeted) => greeted,
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes too long for its handshake")),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out")),
         }
     }
 
-    /// Looks at the files, and takes over what is new. Whether something was.
+    /// Reloads the files. Returns whether the certificate changed.
     pub fn renew(&self) -> Result<bool, TlsError> {
         let found = self.files.read(&self.provider)?;
         let mut current = self.current.0.write().unwrap_or_else(PoisonError::into_inner);
@@ -158,28 +146,28 @@ impl Tls {
         Ok(news)
     }
 
-    /// Renews for as long as it may.
+    /// Reloads the files periodically. Never returns.
     pub async fn keep(self: Arc<Self>) {
         keep(&self.files.certificate, || self.renew()).await;
     }
 }
 
-/// Looks at the files of a certificate again and again, and says what came of it.
+/// Calls `reload` periodically and logs the outcome. Never returns.
 pub async fn keep(certificate: &Path, renew: impl Fn() -> Result<bool, TlsError>) {
     let mut last = None;
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let said = match renew() {
             Ok(true) => {
-                tracing::info!(certificate = %certificate.display(), "a new certificate is in use");
+                tracing::info!(certificate = %certificate.display(), "loaded a new TLS certificate");
                 None
             }
             Ok(false) => None,
             Err(error) => Some(error.to_string()),
         };
-        // Said once, not every ten seconds.
+        // Log each distinct error only once.
         if let Some(error) = said.as_ref().filter(|_| said != last) {
-            tracing::warn!(error, "the certificate cannot be renewed: the one before stays in use");
+            tracing::warn!(error, "cannot reload the TLS certificate; the previous one stays in use");
         }
         last = said;
     }
@@ -188,13 +176,13 @@ pub async fn keep(certificate: &Path, renew: impl Fn() -> Result<bool, TlsError>
 fn bounded(path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError> {
     let failed = |source| TlsError::File { path: path.to_owned(), source };
     if fs::metadata(path).map_err(failed)?.len() > FILE_BYTES_MAX {
-        return Err(TlsError::Malformed { path: path.to_owned(), what: "it is too long".to_owned() });
+        return Err(TlsError::Malformed { path: path.to_owned(), what: "file is too large".to_owned() });
     }
     fs::read(path).map(Zeroizing::new).map_err(failed)
 }
 
 impl TlsFiles {
-    /// Reads them, and refuses what does not go together.
+    /// Loads both files and checks that the key matches the certificate.
     pub fn read(&self, provider: &CryptoProvider) -> Result<Certificate, TlsError> {
         let malformed = |path: &Path, what: String| TlsError::Malformed { path: path.to_owned(), what };
         let (chain, key) = (bounded(&self.certificate)?, bounded(&self.key)?);
@@ -204,11 +192,11 @@ impl TlsFiles {
         }
         let certificates = parse(&self.certificate, &chain)?;
         let valid_until = validity::valid_until(&certificates[0]);
-        // The parser's words may repeat what stands there, and a key stands there.
+        // Discard the parser's message, because it may quote key material.
         let private = PrivateKeyDer::from_pem_slice(&key)
-            .map_err(|_| malformed(&self.key, "there is no private key in it, or it is damaged".to_owned()))?;
+            .map_err(|_| malformed(&self.key, "file contains no valid private key".to_owned()))?;
         let certified = CertifiedKey::from_der(certificates, private, provider)
-            .map_err(|error| malformed(&self.key, format!("it does not go with the certificate: {error}")))?;
+            .map_err(|error| malformed(&self.key, format!("key does not match the certificate: {error}")))?;
         let mut hash = Sha256::new();
         hash.update(&*chain);
         hash.update(&*key);
@@ -216,7 +204,7 @@ impl TlsFiles {
     }
 }
 
-/// Whoever the certificates in a file have signed is believed.
+/// Loads the certificates in a file as trusted roots.
 pub fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(path)? {
@@ -226,7 +214,7 @@ pub fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
     Ok(roots)
 }
 
-/// The certificates in a file: at least one.
+/// Loads the certificates in a file. Fails if there are none.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     parse(path, &bounded(path)?)
 }
@@ -235,27 +223,27 @@ fn parse(path: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsEr
     let malformed = |what: String| TlsError::Malformed { path: path.to_owned(), what };
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
     let found = found.map_err(|error| malformed(error.to_string()))?;
-    if found.is_empty() { Err(malformed("there is no certificate in it".to_owned())) } else { Ok(found) }
+    if found.is_empty() { Err(malformed("file contains no certificate".to_owned())) } else { Ok(found) }
 }
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{CertifiedKey as Made, generate_simple_self_signed};
+    use rcgen::{CertifiedKey as Generated, generate_simple_self_signed};
 
     use super::*;
 
-    fn write(files: &TlsFiles, made: &Made<rcgen::KeyPair>) {
+    fn write(files: &TlsFiles, made: &Generated<rcgen::KeyPair>) {
         fs::write(&files.certificate, made.cert.pem()).unwrap();
         fs::write(&files.key, made.signing_key.serialize_pem()).unwrap();
         fs::set_permissions(&files.key, fs::Permissions::from_mode(0o600)).unwrap();
     }
 
-    fn draw() -> Made<rcgen::KeyPair> {
+    fn draw() -> Generated<rcgen::KeyPair> {
         generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap()
     }
 
     #[test]
-    fn a_certificate_is_taken_anew_and_never_given_up_for_a_bad_one() {
+    fn reload_accepts_new_certificate_and_keeps_old_on_error() {
         let home = tempfile::tempdir().unwrap();
         let files = TlsFiles { certificate: home.path().join("tls.crt"), key: home.path().join("tls.key") };
         assert!(matches!(Tls::open(files.clone()), Err(TlsError::File { .. })));
@@ -265,7 +253,7 @@ mod tests {
         let in_use = || tls.current.0.read().unwrap().certified.cert[0].clone();
         assert_eq!(in_use(), *first.cert.der());
         assert!(!tls.renew().unwrap());
-        // Half of a renewal: the certificate is new, the key is not.
+        // A partial renewal: new certificate, old key.
         fs::write(&files.certificate, second.cert.pem()).unwrap();
         assert!(matches!(tls.renew(), Err(TlsError::Malformed { .. })));
         assert_eq!(in_use(), *first.cert.der());

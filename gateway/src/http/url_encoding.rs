@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_xml_cannot_carry_is_encoded() {
+    fn special_characters_round_trip() {
         for (key, encoded) in [
             ("a/b-c_d.e~f*g", "a/b-c_d.e~f*g"),
             ("a b+c", "a%20b%2Bc"),

@@ -11,7 +11,7 @@ use cairn_state_machine::rows::object::ChecksumKind;
 use http::HeaderMap;
 use s3s::{S3Error, S3Result, s3_error};
 
-/// Reads them from the headers of a request. What contradicts itself or is not built is refused.
+/// Parses the expected digests of a request. Rejects contradictory headers and unsupported algorithms.
 pub fn from_headers(headers: &HeaderMap) -> S3Result<ExpectedDigests> {
     let md5 = headers.get("content-md5").map(|value| decode_md5(value.as_bytes())).transpose()?;
     let mut checksum = None;
@@ -42,14 +42,14 @@ pub fn from_headers(headers: &HeaderMap) -> S3Result<ExpectedDigests> {
     Ok(expected_digests)
 }
 
-/// Reads only what is said in `Content-MD5`: where the checksums in the headers are of something else than the body.
+/// Parses only `Content-MD5`, for requests whose checksum headers describe something other than the body.
 pub fn md5_only(headers: &HeaderMap) -> S3Result<ExpectedDigests> {
     let md5 = headers.get("content-md5").map(|value| decode_md5(value.as_bytes())).transpose()?;
     Ok(ExpectedDigests { md5, checksum: None })
 }
 
-/// Two headers name a kind. What `x-amz-sdk-checksum-algorithm` announces must be there; what
-/// `x-amz-checksum-algorithm` names is computed where it is not.
+/// Applies the two algorithm headers. `x-amz-sdk-checksum-algorithm` requires a matching checksum, whereas
+/// `x-amz-checksum-algorithm` has it computed if it is absent.
 fn take_announced(expected_digests: &mut ExpectedDigests, headers: &HeaderMap) -> S3Result<()> {
     for header in ["x-amz-sdk-checksum-algorithm", "x-amz-checksum-algorithm"] {
         let Some(announced) = headers.get(header).filter(|value| !value.is_empty()) else { continue };
@@ -57,7 +57,7 @@ fn take_announced(expected_digests: &mut ExpectedDigests, headers: &HeaderMap) -
         let kind = kind.ok_or_else(unsupported_algorithm)?;
         match expected_digests.checksum.as_ref().map(ExpectedChecksum::kind) {
             Some(sent) if sent == kind => {}
-            // Older clients announce a checksum and send Content-MD5: the body is covered all the same.
+            // Older clients announce a checksum but send Content-MD5, which protects the body too.
             None if expected_digests.md5.is_some() => {
                 expected_digests.checksum = Some(ExpectedChecksum::Computed(kind))
             }
@@ -75,7 +75,6 @@ fn take_announced(expected_digests: &mut ExpectedDigests, headers: &HeaderMap) -
     Ok(())
 }
 
-/// A kind that nobody knows.
 pub fn unsupported_algorithm() -> S3Error {
     s3_error!(
         InvalidRequest,
@@ -92,7 +91,7 @@ fn several() -> S3Error {
 fn trailer_names(headers: &HeaderMap) -> S3Result<Vec<String>> {
     let mut names = Vec::new();
     for value in headers.get_all("x-amz-trailer") {
-        let value = value.to_str().map_err(|_| s3_error!(InvalidRequest, "x-amz-trailer is not text."))?;
+        let value = value.to_str().map_err(|_| s3_error!(InvalidRequest, "The x-amz-trailer header must be ASCII."))?;
         names.extend(value.split(',').map(|name| name.trim().to_ascii_lowercase()).filter(|name| !name.is_empty()));
     }
     Ok(names)
@@ -106,7 +105,7 @@ fn decode_md5(text: &[u8]) -> S3Result<[u8; 16]> {
     decode(text, 16).and_then(|digest| digest.try_into().ok()).ok_or_else(|| s3_error!(InvalidDigest))
 }
 
-/// A digest as headers carry it.
+/// Encodes a digest for a header.
 pub fn encode(digest: &[u8]) -> String {
     BASE64.encode(digest)
 }
@@ -148,9 +147,9 @@ mod tests {
         result.unwrap_err().code().as_str().to_owned()
     }
 
-    /// The check values of the algorithms' own definitions, over "123456789".
+    /// Uses the standard check values for "123456789".
     #[test]
-    fn each_kind_computes_its_known_answer() {
+    fn each_algorithm_matches_its_check_value() {
         for (kind, hex_digest) in [
             (ChecksumKind::Crc32, "cbf43926"),
             (ChecksumKind::Crc32c, "e3069283"),
@@ -187,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_promised_trailer_must_come() {
+    fn declared_trailer_is_required() {
         let expected_digests = from_headers(&headers(&[("x-amz-trailer", "x-amz-checksum-crc32")])).unwrap();
         let digests = digests(&expected_digests, b"123456789");
         let right = headers(&[("x-amz-checksum-crc32", "y/Q5Jg==")]);
@@ -199,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checksum_is_computed_where_none_came() {
+    fn checksum_is_computed_if_none_is_sent() {
         for (sent, kind, digest) in [
             (&[][..], ChecksumKind::Crc64Nvme, "rosUhgp5mIg="),
             (&[("x-amz-checksum-algorithm", "CRC32")], ChecksumKind::Crc32, "y/Q5Jg=="),
@@ -221,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_and_what_is_not_built_are_refused() {
+    fn contradictory_and_unsupported_checksums_are_rejected() {
         for (sent, expected) in [
             (
                 &[("x-amz-checksum-crc32", "y/Q5Jg=="), ("x-amz-checksum-sha1", "98O8HYCOBHMq32eZZczDTKeuNEE=")][..],

@@ -31,15 +31,12 @@ pub enum GatewayError {
     /// The client's cached copy is current.
     #[error("not modified")]
     NotModified {
-        /// The object's ETag.
         etag: Etag,
-        /// The object's modification time.
         modified: WallTime,
     },
     /// The range starts beyond the end of the object.
     #[error("the range lies outside of {size} bytes")]
     InvalidRange {
-        /// The object's size.
         size: u64,
     },
     /// The request violates the S3 protocol or is denied.
@@ -101,15 +98,15 @@ pub fn unexpected(operation: &str, outcome: &Outcome) -> GatewayError {
         .into()
 }
 
-/// `Last-Modified` and its like, to the second.
+/// Formats a time for `Last-Modified` and similar headers.
 pub fn http_date(time: WallTime) -> HeaderValue {
     let text = httpdate::fmt_http_date(time.to_system());
-    HeaderValue::try_from(text).expect("a date is a header's value")
+    HeaderValue::try_from(text).expect("an HTTP date is a valid header value")
 }
 
-/// A tag as headers carry it, quotes included.
+/// Formats an ETag as a quoted header value.
 pub fn etag_header(etag: &Etag) -> HeaderValue {
-    HeaderValue::try_from(format!("\"{etag}\"")).expect("hexadecimal digits are a header's value")
+    HeaderValue::try_from(format!("\"{etag}\"")).expect("hex digits are a valid header value")
 }
 
 impl From<GatewayError> for S3Error {
@@ -126,7 +123,7 @@ impl From<GatewayError> for S3Error {
             }
             GatewayError::InvalidRange { size } => {
                 let mut error = s3_error!(InvalidRange);
-                let range = HeaderValue::try_from(format!("bytes */{size}")).expect("digits are a header's value");
+                let range = HeaderValue::try_from(format!("bytes */{size}")).expect("digits are a valid header value");
                 error.set_headers(with_headers([("content-range", range)]));
                 error
             }
@@ -137,7 +134,7 @@ impl From<GatewayError> for S3Error {
 fn object_error(error: ObjectError) -> S3Error {
     if error.needs_operator() {
         let cause = std::error::Error::source(&error).map(ToString::to_string);
-        tracing::warn!(%error, cause, "a request failed for a reason of our own");
+        tracing::warn!(%error, cause, "request failed with a server error");
     }
     match error {
         ObjectError::NoSuchBucket => s3_error!(NoSuchBucket),
@@ -159,12 +156,12 @@ fn object_error(error: ObjectError) -> S3Error {
         }
         ObjectError::Full => insufficient_capacity(),
         ObjectError::ReadOnly(why) => s3_error!(ServiceUnavailable, "{why}"),
-        // To ask again would not help, so it is no 503.
+        // A retry would not help, so this is not a 503.
         ObjectError::Unreadable(lost) if lost.is_final() => {
-            s3_error!(InternalError, "The object is lost: fewer of its chunks are left than it takes to read it.")
+            s3_error!(InternalError, "The object is lost: too few of its chunks remain to reconstruct it.")
         }
         ObjectError::Unreadable(_) => {
-            let mut error = s3_error!(InternalError, "The object cannot be read at the moment.");
+            let mut error = s3_error!(InternalError, "The object is temporarily unreadable. Please try again later.");
             error.set_status_code(StatusCode::SERVICE_UNAVAILABLE);
             error
         }
@@ -212,7 +209,7 @@ fn encryption_error(error: EncryptionError) -> S3Error {
     match error {
         EncryptionError::NoMasterKeys => s3_error!(
             NotImplemented,
-            "Server side encryption needs master keys, and this server was started without any."
+            "Server-side encryption requires a master key, and this server has none configured."
         ),
         EncryptionError::UnknownMasterKey(name) => no_such_master_key(&name),
         EncryptionError::CustomerKeyRequired => s3_error!(
@@ -252,20 +249,19 @@ impl From<BodyError> for S3Error {
     }
 }
 
-/// What AWS says of retention and legal holds where no lock was configured.
+/// The error for retention and legal hold requests in a bucket without Object Lock.
 pub fn missing_lock_configuration() -> S3Error {
     s3_error!(InvalidRequest, "Bucket is missing Object Lock Configuration")
 }
 
-/// What is said of a master key that is not there.
 fn no_such_master_key(name: &str) -> S3Error {
     let code = S3ErrorCode::Custom("KMS.NotFoundException".into());
-    let mut error = S3Error::with_message(code, format!("This server has no master key with the name '{name}'."));
+    let mut error = S3Error::with_message(code, format!("This server has no master key named '{name}'."));
     error.set_status_code(http::StatusCode::BAD_REQUEST);
     error
 }
 
-/// A body that ends without what `x-amz-trailer` promised.
+/// The body ended without the trailer declared in `x-amz-trailer`.
 fn missing_trailer() -> S3Error {
     let mut error = S3Error::with_message(
         S3ErrorCode::Custom("MalformedTrailerError".into()),
@@ -283,17 +279,17 @@ fn insufficient_capacity() -> S3Error {
     error
 }
 
-/// AWS has no quotas for buckets. This is what others that have them say; clients do not repeat what is answered with 403.
+/// AWS has no bucket quotas. This code is the one that other S3 servers use, and 403 keeps clients from retrying.
 fn quota_exceeded(refused: &Refusal) -> S3Error {
     let mut error = S3Error::with_message(S3ErrorCode::Custom("QuotaExceeded".into()), refused.to_string());
     error.set_status_code(StatusCode::FORBIDDEN);
     error
 }
 
-/// A delete marker has nothing to read. Asked for as the newest version it is a key that is not there; asked for by its
-/// id it is something that can only be deleted.
+/// The error for reading a delete marker: NoSuchKey if it is the current version, and MethodNotAllowed if it was
+/// requested by version id.
 fn marker_error(version_id: &str, named: Option<WallTime>) -> S3Error {
-    let version_id = HeaderValue::try_from(version_id).expect("digits and letters are a header's value");
+    let version_id = HeaderValue::try_from(version_id).expect("a version id is a valid header value");
     let marker = [("x-amz-delete-marker", HeaderValue::from_static("true")), ("x-amz-version-id", version_id)];
     let mut headers = with_headers(marker);
     let mut error = match named {
@@ -308,7 +304,7 @@ fn marker_error(version_id: &str, named: Option<WallTime>) -> S3Error {
     error
 }
 
-/// s3s replaces all headers of an error by those that are set, so its content type is among them.
+/// Includes `Content-Type`, because s3s replaces all of an error's headers with these.
 fn with_headers<const N: usize>(headers: [(&'static str, HeaderValue); N]) -> HeaderMap {
     let xml = (header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
     headers.into_iter().map(|(name, value)| (http::HeaderName::from_static(name), value)).chain([xml]).collect()
@@ -319,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_have_the_codes_and_statuses_of_s3() {
+    fn errors_map_to_s3_codes_and_statuses() {
         let etag = Etag { md5: [0; 16], parts: None };
         let quota = Refusal::QuotaExceeded { most: 5, unit: cairn_state_machine::outcome::QuotaUnit::Bytes };
         for (fault, code, status) in [
@@ -360,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_carry_headers_carry_them() {
+    fn range_and_not_modified_errors_carry_headers() {
         let error = S3Error::from(GatewayError::InvalidRange { size: 5 });
         assert_eq!(error.headers().unwrap()["content-range"], "bytes */5");
         let etag = Etag { md5: [0xAB; 16], parts: Some(2) };

@@ -1,8 +1,8 @@
-//! The document of an error, as AWS writes it: its words, and what it names beside them.
+//! Rewrites the XML error documents of s3s to match those of AWS.
 //!
-//! s3s writes a code and a sentence of its documentation, some of them before any of our code ran. Clients show the sentence
-//! to people, and some compare it. So where nobody said something better, AWS's own words take its place; and what an answer
-//! can know of its request (bucket, key, upload, the condition that failed) stands in elements of its own.
+//! s3s writes only a code and a default message, sometimes before any gateway code has run. Clients display the message
+//! and some compare it, so default messages are replaced with AWS's wording. Details of the request (bucket, key,
+//! upload, failed condition) are added as separate elements.
 
 use std::borrow::Cow;
 
@@ -15,24 +15,24 @@ use crate::http::host::Hosts;
 use crate::http::request_id::RequestId;
 use crate::http::{query_string, url_encoding};
 
-/// What stays of a request when it has gone into s3s. To keep these copies nothing but counts.
+/// The parts of a request that an error document needs after s3s has consumed it. Cloning them only increments
+/// reference counts.
 #[derive(Debug, Clone)]
 pub struct RequestSummary {
-    /// The method.
     pub method: Method,
     /// The target, as it was sent.
     pub uri: Uri,
     host: Option<HeaderValue>,
     range: Option<HeaderValue>,
-    /// The header that can have failed, if it is only one.
+    /// The conditional header, if the request has exactly one.
     condition: Option<&'static str>,
-    /// The method that a page wants to use, where a browser asks for it.
+    /// `Access-Control-Request-Method` of a CORS preflight.
     wanted: Option<HeaderValue>,
-    /// Whether it names a source: what is missing may be that.
+    /// Whether this is a copy, in which case a "not found" error may concern the source.
     copies: bool,
 }
 
-/// Conditions, and how AWS writes them.
+/// Conditional headers and their spelling in AWS errors.
 const CONDITIONS: &[(&str, &str)] = &[
     ("if-match", "If-Match"),
     ("if-none-match", "If-None-Match"),
@@ -44,7 +44,7 @@ const CONDITIONS: &[(&str, &str)] = &[
     ("x-amz-copy-source-if-unmodified-since", "x-amz-copy-source-If-Unmodified-Since"),
 ];
 
-/// AWS's words where s3s has others, or none.
+/// AWS's messages for codes where s3s has a different one or none.
 const WORDS: &[(&str, &str)] = &[
     ("BucketAlreadyOwnedByYou", "Your previous request to create the named bucket succeeded and you already own it."),
     ("BucketNotEmpty", "The bucket you tried to delete is not empty"),
@@ -85,7 +85,7 @@ const WORDS: &[(&str, &str)] = &[
     ("XAmzContentSHA256Mismatch", "The provided 'x-amz-content-sha256' header does not match what was computed."),
 ];
 
-/// Codes of which AWS says which bucket is meant.
+/// Codes whose documents include `BucketName`.
 const OF_BUCKETS: &[&str] = &[
     "BucketAlreadyExists",
     "BucketAlreadyOwnedByYou",
@@ -105,7 +105,6 @@ const OF_BUCKETS: &[&str] = &[
 ];
 
 impl RequestSummary {
-    /// Keeps what an answer may need.
     pub fn from_request<B>(request: &Request<B>) -> Self {
         let headers = request.headers();
         Self {
@@ -119,7 +118,7 @@ impl RequestSummary {
         }
     }
 
-    /// The bucket and the key that are meant.
+    /// The bucket and key that the request names.
     fn target(&self, hosts: &Hosts) -> (Option<String>, Option<String>) {
         let path = self.uri.path().trim_start_matches('/');
         let host = self.host.as_ref().and_then(|host| host.to_str().ok());
@@ -140,7 +139,7 @@ impl RequestSummary {
     }
 }
 
-/// A piece of a path. A plus is a plus there.
+/// Decodes part of a path, where `+` is not a space.
 fn decoded(text: &str) -> Option<String> {
     url_encoding::decode(&text.replace('+', "%2B")).map(Cow::into_owned)
 }
@@ -152,20 +151,17 @@ fn only_condition(headers: &HeaderMap) -> Option<&'static str> {
     sent.next().filter(|_| sent.next().is_none())
 }
 
-/// For whom an error is written.
+/// The request details that are needed to finish a response.
 #[derive(Debug, Clone, Copy)]
 pub struct ResponseContext<'a> {
-    /// The request.
     pub request: &'a RequestSummary,
-    /// Which hosts name buckets.
     pub hosts: &'a Hosts,
-    /// Where this is. Clients that signed for another region sign anew for the one that the error names.
+    /// The server's region. A client that signed for another region retries with this one.
     pub region: &'a str,
-    /// The request's name.
     pub id: RequestId,
 }
 
-/// The error's document as AWS would write it; none where it is no error's.
+/// Returns the completed error document, or `None` if `text` is not an error document.
 pub(super) fn complete(text: &Bytes, answered: &HeaderMap, asked: ResponseContext<'_>) -> Option<Bytes> {
     let begun = text.strip_suffix(b"</Error>")?;
     let code = std::str::from_utf8(between(begun, b"<Code>", b"</Code>")?.1).ok()?;
@@ -187,7 +183,7 @@ pub(super) fn complete(text: &Bytes, answered: &HeaderMap, asked: ResponseContex
         }
         (None, None) => written.extend_from_slice(begun),
     }
-    // Clients sign anew for the region that is named, which helps only where that was what is wrong.
+    // Clients retry with the named region, which helps only if the region was the problem.
     if code == "AuthorizationHeaderMalformed" && memchr::memmem::find(begun, b"; the region ").is_some() {
         element("Region", asked.region, &mut written);
     }
@@ -204,14 +200,15 @@ pub(super) fn complete(text: &Bytes, answered: &HeaderMap, asked: ResponseContex
     Some(Bytes::from(written))
 }
 
-/// What is said of an error that stands among others in a document of its own: what was said, or else AWS's words for its code.
+/// The message of an error that is embedded in another document: its specific message, or else AWS's message for its
+/// code.
 pub fn message(error: &S3Error) -> Option<&str> {
     let code = error.code();
     let default = code.default_message();
     error.message().filter(|said| Some(*said) != default).or_else(|| words(code.as_str())).or(default)
 }
 
-/// The header with whose name a sentence about it begins. Some clients send the request once more without it.
+/// The `x-amz-*` header with which a message begins. Some clients retry without that header.
 fn header_blamed(said: &[u8]) -> Option<&str> {
     let name = std::str::from_utf8(said).ok()?.split(' ').next()?;
     name.starts_with("x-amz-").then_some(name)
@@ -221,12 +218,12 @@ fn words(code: &str) -> Option<&'static str> {
     WORDS.iter().find(|(named, _)| *named == code).map(|(_, words)| *words)
 }
 
-/// A text as AWS writes it. The writer of s3s escapes quotes, too, which no reader needs there, and some clients look for what is quoted.
+/// Unescapes quotes. s3s escapes them and AWS does not, and some clients search for quoted text.
 fn with_plain_quotes(text: &[u8]) -> String {
     String::from_utf8_lossy(text).replace("&apos;", "'").replace("&quot;", "\"")
 }
 
-/// Whether nobody said more than s3s says of a code.
+/// Whether `message` is the default message of s3s for this code.
 fn is_default(code: &str, said: &[u8]) -> bool {
     let Ok(code) = code.parse::<S3ErrorCode>();
     let mut default = Vec::new();
@@ -236,7 +233,7 @@ fn is_default(code: &str, said: &[u8]) -> bool {
     })
 }
 
-/// Where a text stands between two others, and the text.
+/// The offset and content of the text between two markers.
 fn between<'t>(text: &'t [u8], before: &[u8], behind: &[u8]) -> Option<(usize, &'t [u8])> {
     let at = memchr::memmem::find(text, before)? + before.len();
     let length = memchr::memmem::find(&text[at..], behind)?;
@@ -270,7 +267,7 @@ fn details(code: &str, answered: &HeaderMap, asked: ResponseContext<'_>, out: &m
             say("ResourceType", Some(kind.to_owned()));
         }
         "NoSuchUpload" | "InvalidPart" | "InvalidPartOrder" => say("UploadId", request.parameter("uploadId")),
-        // What is missing may be the source, of which the target's name would be said.
+        // The error may concern the copy source, so do not name the target.
         _ if request.copies => {}
         "NoSuchKey" => say("Key", request.target(asked.hosts).1),
         "NoSuchVersion" => {
@@ -288,7 +285,7 @@ fn element(name: &str, text: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(format!("</{name}>").as_bytes());
 }
 
-/// Writes a text into a document.
+/// Appends XML-escaped text.
 pub fn escape(text: &str, out: &mut Vec<u8>) {
     for byte in text.bytes() {
         match byte {
@@ -324,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_speak_as_aws_does_unless_somebody_said_more() {
+    fn default_messages_are_replaced_with_aws_wording() {
         for (code, _) in WORDS {
             let Ok(parsed) = code.parse::<S3ErrorCode>();
             let text = document(S3Error::new(parsed), get("/b/k"));
@@ -342,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_what_they_are_about() {
+    fn errors_include_request_details() {
         let conditional = || get("/b/k").header("if-match", "x");
         for (error, request, expected) in [
             (s3_error!(NoSuchBucket), get("/photos/a"), "<BucketName>photos</BucketName>"),

@@ -1,46 +1,46 @@
-//! The head of a form: its fields, until its file begins.
+//! Parses the fields of a POST form that precede its file.
 //!
 //! ```text
 //! --boundary CRLF headers CRLF CRLF value CRLF
 //! --boundary CRLF headers of the file CRLF CRLF the file ...
 //! ```
-//! Nothing here does I/O: whoever reads the body asks again when more of it is there. All of the head is bounded, so
-//! that it costs little to begin anew at each try.
+//! This module does no I/O. The caller parses again from the start when more data has arrived, which is cheap because
+//! the fields are limited in size.
 
 use http::{HeaderMap, header};
 use memchr::memmem;
 use s3s::{S3Error, S3Result, s3_error};
 
-/// The most bytes before the file. S3 allows 20 KB of fields; the headers of the parts come on top.
+/// Limit on the bytes before the file. S3 allows 20 KB of fields, and the part headers add to that.
 pub const HEAD_BYTES_MAX: usize = 32 * 1024;
 
-/// What stands for the name of the file in a field.
+/// The placeholder for the file name in field values.
 const FILE_NAME: &str = "${filename}";
 
 /// Fields that are verified as they were sent.
 const SIGNED: &[&str] = &["policy", "signature", "x-amz-signature"];
 
-/// The longest boundary: what RFC 2046 allows.
+/// The limit from RFC 2046.
 const BOUNDARY_BYTES_MAX: usize = 70;
 
-/// What stands at the end of a form beside the boundary, at least: the line break before it and two hyphens on each side.
+/// The minimum length of the closing delimiter, not counting the boundary: CRLF and two hyphens on each side.
 pub const END_BYTES: usize = 6;
 
-/// What a form says before its file.
+/// The fields of a form that precede its file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Form {
-    /// Names, in lower case, and values. No name comes twice.
+    /// Unique lower-case names, and their values.
     pub fields: Vec<(String, String)>,
-    /// The name of the file, without the directories that some browsers put before it.
+    /// The file name, without the directories that some browsers include.
     pub file_name: Option<String>,
-    /// Where the file begins.
+    /// The offset at which the file begins.
     pub consumed: usize,
 }
 
 impl Form {
-    /// Puts the file's name where a field asks for it. A policy is judged on what fields say after that: otherwise it
-    /// would allow a key that nobody sent, and could not demand one that begins with the name of the file. What was
-    /// signed stays as it was sent. A short form may ask for a long name many times, so the sum is bounded.
+    /// Substitutes `${filename}` in all fields except the policy and signature. The policy is evaluated afterwards, so
+    /// that it constrains the key that is really used. The total size is limited, because a short form can repeat a
+    /// long name many times.
     pub fn expand(&mut self) -> S3Result<()> {
         let name = self.file_name.as_deref().unwrap_or_default();
         let mut bytes = 0;
@@ -59,27 +59,26 @@ impl Form {
         Ok(())
     }
 
-    /// The value of a field; the name is given in lower case.
+    /// `name` must be in lower case.
     pub fn field(&self, name: &str) -> Option<&str> {
         self.fields.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
     }
 }
 
-/// How far it was read.
+/// The result of parsing the bytes received so far.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Progress {
     /// The file has not begun.
     Incomplete,
-    /// It begins.
+    /// All fields are parsed, and the file follows.
     File(Form),
 }
 
-/// What a client hears whose form is none.
 pub fn malformed() -> S3Error {
     s3_error!(MalformedPOSTRequest, "The body of your POST request is not well-formed multipart/form-data.")
 }
 
-/// What stands between the parts, as the request says.
+/// Extracts the multipart boundary from `Content-Type`.
 pub fn boundary(headers: &HeaderMap) -> S3Result<String> {
     let sent = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let boundary = parameters(sent).into_iter().find(|(name, _)| name == "boundary").map(|(_, value)| value);
@@ -87,15 +86,15 @@ pub fn boundary(headers: &HeaderMap) -> S3Result<String> {
     boundary.filter(fits).ok_or_else(malformed)
 }
 
-/// What separates parts.
+/// The byte sequence that separates parts.
 pub fn delimiter(boundary: &str) -> Vec<u8> {
     format!("\r\n--{boundary}").into_bytes()
 }
 
-/// Reads what there is of a form.
+/// Parses the bytes of a form that have arrived so far.
 pub fn read(begun: &[u8], boundary: &str) -> S3Result<Progress> {
     let delimiter = delimiter(boundary);
-    // The first one may stand at the very beginning, with no line before it.
+    // The first delimiter need not be preceded by a line break.
     let first = &delimiter[2..];
     let mut at = if begun.starts_with(first) {
         first.len()
@@ -128,14 +127,14 @@ pub fn read(begun: &[u8], boundary: &str) -> S3Result<Progress> {
         let Some(length) = memmem::find(&begun[at..], &delimiter) else { return Ok(Progress::Incomplete) };
         let value = std::str::from_utf8(&begun[at..at + length]).map_err(|_| malformed())?;
         if form.field(&name).is_some() {
-            return Err(s3_error!(InvalidArgument, "A field of the form was sent more than once."));
+            return Err(s3_error!(InvalidArgument, "A form field was specified more than once."));
         }
         form.fields.push((name, value.to_owned()));
         at += length + delimiter.len();
     }
 }
 
-/// The name of a part in lower case, and the name of its file.
+/// Returns the lower-case field name and the file name of a part.
 fn disposition(headers: &[u8]) -> S3Result<(String, Option<String>)> {
     let headers = std::str::from_utf8(headers).map_err(|_| malformed())?;
     let line = headers.split("\r\n").filter_map(|line| line.split_once(':'));
@@ -152,8 +151,8 @@ fn disposition(headers: &[u8]) -> S3Result<(String, Option<String>)> {
     Ok((name.filter(|name| !name.is_empty()).ok_or_else(malformed)?, file_name))
 }
 
-/// The parameters of a header, names in lower case, values without their quotes. In quotes a backslash stands for itself
-/// unless a quote follows it: browsers send paths that way.
+/// Parses header parameters into lower-case names and unquoted values. A backslash is literal unless a quote follows
+/// it, because browsers send Windows paths unescaped.
 fn parameters(value: &str) -> Vec<(String, String)> {
     let mut found = Vec::new();
     let mut rest = value;
@@ -199,18 +198,18 @@ mod tests {
 
     #[test]
     fn fields_are_read_until_the_file_begins() {
-        let Progress::File(form) = read(FORM.as_bytes(), "xyz").unwrap() else { panic!("it is all there") };
+        let Progress::File(form) = read(FORM.as_bytes(), "xyz").unwrap() else { panic!("the form is complete") };
         assert_eq!(form.field("key"), Some("foo${filename}"));
         assert_eq!(form.field("acl"), Some("\r\nprivate"));
         assert_eq!(form.file_name.as_deref(), Some("a \"b\";.txt"));
         assert_eq!(&FORM[form.consumed..], "the file");
         let preamble = format!("to be ignored\r\n{FORM}");
-        let Progress::File(later) = read(preamble.as_bytes(), "xyz").unwrap() else { panic!("it is all there") };
+        let Progress::File(later) = read(preamble.as_bytes(), "xyz").unwrap() else { panic!("the form is complete") };
         assert_eq!((later.fields, later.consumed), (form.fields, form.consumed + "to be ignored\r\n".len()));
     }
 
     #[test]
-    fn every_field_may_ask_for_the_name_of_the_file() {
+    fn filename_is_substituted_in_unsigned_fields() {
         let fields = |fields: &[(&str, &str)]| -> Vec<(String, String)> {
             fields.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect()
         };
@@ -228,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_missing_is_waited_for() {
+    fn truncated_form_is_incomplete() {
         let begins = FORM.len() - "the file".len();
         for length in 0..begins {
             assert_eq!(read(&FORM.as_bytes()[..length], "xyz").unwrap(), Progress::Incomplete, "{length}");
@@ -237,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_form_is_refused() {
+    fn malformed_form_is_rejected() {
         let one = "--x\r\nContent-Disposition: form-data; name=\"a\"\r\n\r\n1\r\n";
         for (text, expected) in [
             (format!("{one}--x--\r\n"), "IncorrectNumberOfFilesInPostRequest"),
@@ -253,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_boundary_is_demanded() {
+    fn valid_boundary_is_required() {
         let of = |value: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(header::CONTENT_TYPE, value.parse().unwrap());

@@ -1,8 +1,7 @@
-//! The file in a form: everything until the form goes on behind it.
+//! Streams the file of a POST form, up to the next multipart delimiter.
 //!
-//! What may be the beginning of a delimiter is held back until it is known to be one or not: never more than a
-//! delimiter's length. Fields behind the file are ignored, as in S3; a little of them is read, so that the connection can
-//! be used again.
+//! Bytes that may begin a delimiter are held back until that is known, which is never more than a delimiter's length.
+//! Fields after the file are ignored, as in S3. A limited amount of them is read so that the connection can be reused.
 
 use core::ops::RangeInclusive;
 use core::pin::Pin;
@@ -15,20 +14,20 @@ use memchr::memmem::Finder;
 use crate::http::body::BodyError;
 use crate::protocol::form;
 
-/// How much behind the file is read. Whoever sends more has its connection closed.
+/// How much is read after the file. If the client sends more, its connection is closed.
 const TAIL_BYTES_MAX: usize = 64 * 1024;
 
-/// Finds the end of the file. No I/O.
+/// Finds the delimiter that ends the file.
 struct Cutter {
     delimiter: Finder<'static>,
     kept: Bytes,
 }
 
-/// What is known of the bytes that came.
+/// The result of scanning more input.
 enum Cut {
-    /// These are the file's, and it goes on.
+    /// File data, with more to follow.
     More(Bytes),
-    /// These are its last, and this follows the delimiter.
+    /// The last file data, and the bytes after the delimiter.
     End(Bytes, Bytes),
 }
 
@@ -56,15 +55,14 @@ impl Cutter {
 }
 
 enum State {
-    /// The file; first these bytes, which came with the head.
+    /// Reading the file, starting with these bytes that arrived with the fields.
     File(Option<Bytes>),
-    /// What follows its delimiter: so many bytes were read of it, and these begin it.
+    /// Reading the bytes after the delimiter.
     Tail(BytesMut),
     Done,
 }
 
-/// The file of a form, as the body of a PUT. Ends with an error where the form does not, or where the file is not as long
-/// as it must be.
+/// The file of a form as a request body. Fails if the form is truncated or the file's length is out of range.
 pub struct FileBody<B> {
     inner: B,
     cutter: Cutter,
@@ -80,7 +78,7 @@ impl<B> core::fmt::Debug for FileBody<B> {
 }
 
 impl<B> FileBody<B> {
-    /// The file in a body, of which these bytes were read already. Its length must be in this range.
+    /// `rest` is the part of the file that has already been read. The file's length must be within `range`.
     pub fn new(inner: B, rest: Bytes, boundary: &str, range: RangeInclusive<u64>) -> Self {
         let delimiter = Finder::new(&form::delimiter(boundary)).into_owned();
         let cutter = Cutter { delimiter, kept: Bytes::new() };
@@ -92,7 +90,7 @@ impl<B> FileBody<B> {
         if self.length > *self.range.end() { Err(BodyError::TooLarge) } else { Ok(()) }
     }
 
-    /// What came of the file next: an error ends it.
+    /// Consumes input and returns the file data in it.
     fn take_in(&mut self, data: Bytes) -> Result<Bytes, BodyError> {
         match self.cutter.cut(data) {
             Cut::More(data) => {
@@ -159,7 +157,7 @@ where
                         Some(data) => {
                             let data = data?;
                             let State::Tail(tail) = &mut self.state else {
-                                unreachable!("nothing changed it meanwhile")
+                                unreachable!("polling does not change the state")
                             };
                             tail.extend_from_slice(&data[..data.len().min(TAIL_BYTES_MAX - tail.len())]);
                         }
@@ -209,7 +207,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_file_is_everything_before_the_delimiter_however_it_is_cut() {
+    async fn file_ends_at_delimiter_for_any_frame_size() {
         let long = "\r\n--xy\r\n--xyw\r\r\n-".repeat(20);
         for file in ["", "bar", "\r\n", "\r\n--xy", "--xyz", &long] {
             for tail in ["--", "--\r\n", "\r\nContent-Disposition: form-data; name=submit\r\n\r\nsend\r\n--xyz--\r\n"] {
@@ -223,7 +221,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_form_that_does_not_end_has_no_file() {
+    async fn unterminated_form_fails() {
         for (text, fault) in [
             ("bar", BodyError::Incomplete),
             ("bar\r\n--xy", BodyError::Incomplete),
@@ -236,7 +234,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_file_is_as_long_as_it_must_be() {
+    async fn file_length_must_be_in_range() {
         let text = "12345\r\n--xyz--";
         for (range, expected) in [
             (0..=4, Err(BodyError::TooLarge)),

@@ -5,7 +5,7 @@ use cairn_iam::display_name;
 use cairn_state_machine::rows::acl::{Acl, GRANTS_MAX, Grant, Grantee, Permission};
 use http::HeaderMap;
 use s3s::dto::{
-    AccessControlPolicy, Grant as SaidGrant, Grantee as SaidGrantee, Owner, Permission as SaidPermission, Type,
+    AccessControlPolicy, Grant as S3Grant, Grantee as S3Grantee, Owner, Permission as S3Permission, Type,
 };
 use s3s::{S3Result, s3_error};
 
@@ -13,7 +13,7 @@ const EVERYONE: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 const AUTHENTICATED: &str = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers";
 const LOG_DELIVERY: &str = "http://acs.amazonaws.com/groups/s3/LogDelivery";
 
-/// The headers that grant a right each.
+/// Each of these headers grants one permission.
 const GRANT_HEADERS: &[(&str, Permission)] = &[
     ("x-amz-grant-full-control", Permission::FullControl),
     ("x-amz-grant-read", Permission::Read),
@@ -22,12 +22,11 @@ const GRANT_HEADERS: &[(&str, Permission)] = &[
     ("x-amz-grant-write-acp", Permission::WriteAcl),
 ];
 
-/// What a request says of a list.
+/// The ACL that a request specifies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RequestedAcl {
-    /// One that has a name.
     Canned(CannedAcl),
-    /// These grants, and no others.
+    /// An explicit list of grants.
     Grants(Vec<Grant>),
 }
 
@@ -40,24 +39,24 @@ fn canned(name: &str) -> S3Result<CannedAcl> {
         "bucket-owner-read" => CannedAcl::BucketOwnerRead,
         "bucket-owner-full-control" => CannedAcl::BucketOwnerFullControl,
         "log-delivery-write" => CannedAcl::LogDeliveryWrite,
-        "aws-exec-read" => return Err(s3_error!(NotImplemented, "The list {name} is not implemented.")),
-        _ => return Err(s3_error!(InvalidArgument, "{name} is no canned access control list.")),
+        "aws-exec-read" => return Err(s3_error!(NotImplemented, "The canned ACL {name} is not implemented.")),
+        _ => return Err(s3_error!(InvalidArgument, "{name} is not a valid canned ACL.")),
     })
 }
 
-/// Whether a request says anything of a list in its headers.
+/// Whether a request has any ACL header.
 pub fn is_in_headers(headers: &HeaderMap) -> bool {
     headers.contains_key("x-amz-acl") || GRANT_HEADERS.iter().any(|(name, _)| headers.contains_key(*name))
 }
 
-/// What a request's headers say.
+/// Parses the ACL headers of a request.
 pub fn from_headers(headers: &HeaderMap) -> S3Result<Option<RequestedAcl>> {
     if !is_in_headers(headers) {
         return Ok(None);
     }
     let text = |value: &http::HeaderValue| {
         let text = value.to_str().map(str::to_owned);
-        text.map_err(|_| s3_error!(InvalidArgument, "An access control list is text."))
+        text.map_err(|_| s3_error!(InvalidArgument, "ACL headers must be ASCII."))
     };
     let named = headers.get("x-amz-acl").map(|value| canned(&text(value)?)).transpose()?;
     let mut grants = Vec::new();
@@ -103,7 +102,7 @@ fn group(uri: &str) -> S3Result<Grantee> {
     }
 }
 
-/// The grants of a document.
+/// Parses the grants of an `AccessControlPolicy` document.
 pub fn from_document(document: &AccessControlPolicy) -> S3Result<Vec<Grant>> {
     let grants = document.grants.as_deref().unwrap_or_default();
     if grants.len() > GRANTS_MAX {
@@ -112,15 +111,15 @@ pub fn from_document(document: &AccessControlPolicy) -> S3Result<Vec<Grant>> {
     grants.iter().map(grant_in_document).collect()
 }
 
-fn grant_in_document(grant: &SaidGrant) -> S3Result<Grant> {
+fn grant_in_document(grant: &S3Grant) -> S3Result<Grant> {
     let malformed = || s3_error!(MalformedACLError);
     let grantee = grant.grantee.as_ref().ok_or_else(malformed)?;
-    let permission = match grant.permission.as_ref().map(SaidPermission::as_str) {
-        Some(SaidPermission::FULL_CONTROL) => Permission::FullControl,
-        Some(SaidPermission::READ) => Permission::Read,
-        Some(SaidPermission::READ_ACP) => Permission::ReadAcl,
-        Some(SaidPermission::WRITE) => Permission::Write,
-        Some(SaidPermission::WRITE_ACP) => Permission::WriteAcl,
+    let permission = match grant.permission.as_ref().map(S3Permission::as_str) {
+        Some(S3Permission::FULL_CONTROL) => Permission::FullControl,
+        Some(S3Permission::READ) => Permission::Read,
+        Some(S3Permission::READ_ACP) => Permission::ReadAcl,
+        Some(S3Permission::WRITE) => Permission::Write,
+        Some(S3Permission::WRITE_ACP) => Permission::WriteAcl,
         _ => return Err(malformed()),
     };
     let grantee = match (grantee.type_.as_str(), &grantee.id, &grantee.uri) {
@@ -132,13 +131,12 @@ fn grant_in_document(grant: &SaidGrant) -> S3Result<Grant> {
     Ok(Grant { grantee, permission })
 }
 
-/// An owner as S3 shows it.
 pub fn owner_to_s3(id: &str, cluster_owner: &str) -> Owner {
     Owner { display_name: Some(display_name(id, cluster_owner)), id: Some(id.to_owned()) }
 }
 
-/// A list as S3 shows it: its owner and its grants.
-pub fn acl_to_s3(acl: Option<&Acl>, bucket_owner: &str, cluster_owner: &str) -> (Owner, Vec<SaidGrant>) {
+/// Converts an ACL to the owner and grants of an S3 response.
+pub fn acl_to_s3(acl: Option<&Acl>, bucket_owner: &str, cluster_owner: &str) -> (Owner, Vec<S3Grant>) {
     let owner = acl.and_then(|acl| acl.owner.as_deref()).unwrap_or(bucket_owner);
     let private;
     let grants = match acl {
@@ -154,8 +152,8 @@ pub fn acl_to_s3(acl: Option<&Acl>, bucket_owner: &str, cluster_owner: &str) -> 
     (owner_to_s3(owner, cluster_owner), grants)
 }
 
-/// Where a grant is shown. A list means the same in any order, so it has one of its own, whatever way it was set: first
-/// whom nobody knows by name, because that is what must not be overlooked; of each, the right to everything comes last.
+/// A fixed display order, independent of how the ACL was set. Groups come first, so that public grants are not
+/// overlooked. Within each kind of grantee, FULL_CONTROL comes last.
 fn place(grant: &Grant) -> (u8, u8) {
     let grantee = match grant.grantee {
         Grantee::Everyone => 0,
@@ -173,8 +171,8 @@ fn place(grant: &Grant) -> (u8, u8) {
     (grantee, permission)
 }
 
-fn shown_grant(grant: &Grant, cluster_owner: &str) -> SaidGrant {
-    let of_group = |uri: &str| SaidGrantee {
+fn shown_grant(grant: &Grant, cluster_owner: &str) -> S3Grant {
+    let of_group = |uri: &str| S3Grantee {
         display_name: None,
         email_address: None,
         id: None,
@@ -182,7 +180,7 @@ fn shown_grant(grant: &Grant, cluster_owner: &str) -> SaidGrant {
         uri: Some(uri.to_owned()),
     };
     let grantee = match &grant.grantee {
-        Grantee::User(id) => SaidGrantee {
+        Grantee::User(id) => S3Grantee {
             display_name: Some(display_name(id, cluster_owner)),
             email_address: None,
             id: Some(id.clone()),
@@ -193,14 +191,14 @@ fn shown_grant(grant: &Grant, cluster_owner: &str) -> SaidGrant {
         Grantee::Authenticated => of_group(AUTHENTICATED),
         Grantee::LogDelivery => of_group(LOG_DELIVERY),
     };
-    let permission = SaidPermission::from_static(match grant.permission {
-        Permission::FullControl => SaidPermission::FULL_CONTROL,
-        Permission::Read => SaidPermission::READ,
-        Permission::ReadAcl => SaidPermission::READ_ACP,
-        Permission::Write => SaidPermission::WRITE,
-        Permission::WriteAcl => SaidPermission::WRITE_ACP,
+    let permission = S3Permission::from_static(match grant.permission {
+        Permission::FullControl => S3Permission::FULL_CONTROL,
+        Permission::Read => S3Permission::READ,
+        Permission::ReadAcl => S3Permission::READ_ACP,
+        Permission::Write => S3Permission::WRITE,
+        Permission::WriteAcl => S3Permission::WRITE_ACP,
     });
-    SaidGrant { grantee: Some(grantee), permission: Some(permission) }
+    S3Grant { grantee: Some(grantee), permission: Some(permission) }
 }
 
 #[cfg(test)]
@@ -222,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_name_a_list_or_its_grants() {
+    fn headers_specify_canned_acl_or_grants() {
         assert_eq!(asked(&[]), Ok(None));
         assert_eq!(asked(&[("x-amz-acl", "public-read")]), Ok(Some(RequestedAcl::Canned(CannedAcl::PublicRead))));
         let grants = vec![
@@ -246,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_grant_what_they_say_to_whom_they_say_it() {
+    fn canned_acls_grant_expected_permissions() {
         use Permission::{Read, ReadAcl, Write, WriteAcl};
         let of = |canned| Acl { owner: Some("owner".into()), grants: canned_grants(canned, "owner", "bucket") };
         let nobody = Identity::Anonymous;
@@ -267,14 +265,14 @@ mod tests {
         ] {
             assert_eq!(permits(&of(canned), identity, wanted, false), granted, "{canned:?} {identity:?} {wanted:?}");
         }
-        assert!(!permits(&of(CannedAcl::PublicReadWrite), &nobody, Read, true), "what the public has is ignored");
+        assert!(!permits(&of(CannedAcl::PublicReadWrite), &nobody, Read, true), "public grants are ignored");
         assert!(
             is_public(&of(CannedAcl::AuthenticatedRead).grants) && !is_public(&of(CannedAcl::BucketOwnerRead).grants)
         );
     }
 
     #[test]
-    fn what_says_nothing_is_not_kept() {
+    fn default_acl_is_not_stored() {
         let private = |owner: &str| to_stored(owner, "me", canned_grants(CannedAcl::Private, owner, "me"));
         assert_eq!(private("me"), None);
         assert_eq!(private("you").unwrap().owner.as_deref(), Some("you"));
@@ -284,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_shown_in_one_order() {
+    fn grants_are_returned_in_fixed_order() {
         let users = [Permission::FullControl, Permission::WriteAcl, Permission::Read]
             .map(|permission| Grant { grantee: Grantee::User("me".into()), permission });
         let public = canned_grants(CannedAcl::PublicReadWrite, "me", "me");

@@ -1,4 +1,4 @@
-//! Between S3's words and ours: names, tags, versions, checksums, times.
+//! Conversions between S3 and internal types: names, ETags, version ids, checksums and times.
 
 use cairn_core::names::InvalidName;
 use cairn_core::{BucketName, ObjectKey, WallTime};
@@ -12,20 +12,18 @@ use s3s::{S3Error, s3_error};
 
 use crate::protocol::checksum_headers;
 
-/// A bucket's name.
 pub fn bucket(name: &str) -> Result<BucketName, S3Error> {
     BucketName::new(name).map_err(|_| s3_error!(InvalidBucketName))
 }
 
-/// An object's key.
 pub fn key(key: String) -> Result<ObjectKey, S3Error> {
     ObjectKey::new(key).map_err(|error| match error {
         InvalidName::KeyTooLong => s3_error!(KeyTooLongError),
-        InvalidName::KeyEmpty | InvalidName::Bucket => s3_error!(InvalidArgument, "A key has at least one byte."),
+        InvalidName::KeyEmpty | InvalidName::Bucket => s3_error!(InvalidArgument, "An object key must not be empty."),
     })
 }
 
-/// Which version a client means.
+/// Parses a `versionId` parameter.
 pub fn version(id: Option<&str>) -> Result<VersionChoice, S3Error> {
     match id {
         None => Ok(VersionChoice::Newest),
@@ -37,12 +35,10 @@ pub fn version(id: Option<&str>) -> Result<VersionChoice, S3Error> {
     }
 }
 
-/// A tag.
 pub fn etag(etag: &Etag) -> ETag {
     ETag::Strong(etag.to_string())
 }
 
-/// A moment.
 pub fn timestamp(time: WallTime) -> Timestamp {
     Timestamp::from(time.to_system())
 }
@@ -53,8 +49,8 @@ pub fn fits_xml(text: &str) -> bool {
         .all(|char| !matches!(char, '\0'..='\u{8}' | '\u{B}' | '\u{C}' | '\u{E}'..='\u{1F}' | '\u{FFFE}' | '\u{FFFF}'))
 }
 
-/// A text as XML can carry it: what it cannot is replaced by U+FFFD. For names that are echoed to a client that knows them
-/// already; where a client learns a name, it must be encoded instead.
+/// Replaces characters that XML cannot represent with U+FFFD. Use it only to echo a name that the client sent. Names
+/// that the client does not know yet must be URL-encoded instead.
 pub fn xml_text(text: String) -> String {
     if fits_xml(&text) {
         return text;
@@ -62,7 +58,7 @@ pub fn xml_text(text: String) -> String {
     text.chars().map(|char| if fits_xml(char.encode_utf8(&mut [0; 4])) { char } else { '\u{FFFD}' }).collect()
 }
 
-/// A checksum's value.
+/// Formats a checksum, with the `-N` suffix of a composite one.
 pub fn checksum(checksum: &Checksum) -> String {
     match checksum.parts {
         None => checksum_headers::encode(&checksum.digest),
@@ -70,7 +66,7 @@ pub fn checksum(checksum: &Checksum) -> String {
     }
 }
 
-/// What a checksum is called that is over the checksums of parts, and one that is over the bytes.
+/// The S3 name of a composite or full-object checksum type.
 pub fn checksum_type(of_parts: bool) -> &'static str {
     if of_parts { ChecksumType::COMPOSITE } else { ChecksumType::FULL_OBJECT }
 }
@@ -106,7 +102,7 @@ macro_rules! put_checksum {
     };
 }
 
-/// The same for parts, of which no type is said.
+/// The same for parts, which have no checksum type.
 macro_rules! put_checksum_of_part {
     ($($(#[$doc:meta])* $function:ident($output:ty);)*) => {
         $(
@@ -119,20 +115,14 @@ macro_rules! put_checksum_of_part {
 }
 
 put_checksum! {
-    /// Writes a checksum into the answer to a COPY.
     set_copy_checksum(CopyObjectResult);
-    /// Writes a checksum into what is said of an object's attributes.
     set_attributes_checksum(s3s::dto::Checksum);
-    /// Writes a checksum into the answer to the completion of an upload.
     set_complete_checksum(CompleteMultipartUploadOutput);
 }
 
 put_checksum_of_part! {
-    /// Writes a checksum into the answer to a part.
     set_part_checksum(UploadPartOutput);
-    /// Writes a checksum into the answer to the copy of a part.
     set_part_copy_checksum(CopyPartResult);
-    /// Writes a checksum into a list of parts.
     set_listed_part_checksum(Part);
 }
 
@@ -144,13 +134,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_beyond_the_calendar_is_shown_as_its_end() {
+    fn time_beyond_year_9999_is_clamped() {
         assert_eq!(timestamp(WallTime(u64::MAX)), timestamp(WallTime::LATEST));
         assert_eq!(crate::protocol::error::http_date(WallTime(u64::MAX)), "Fri, 31 Dec 9999 23:59:59 GMT");
     }
 
     #[test]
-    fn versions_are_named_or_null() {
+    fn version_ids_are_parsed() {
         let id = cairn_core::VersionId { index: cairn_core::LogIndex(7), ordinal: 1 };
         assert_eq!(version(Some(&cairn_objects::format_version_id(id, false))).unwrap(), VersionChoice::Exactly(id));
         assert_eq!(version(Some("null")).unwrap(), VersionChoice::Null);
@@ -159,13 +149,13 @@ mod tests {
     }
 
     #[test]
-    fn names_that_are_none_have_their_codes() {
+    fn invalid_names_map_to_s3_codes() {
         assert_eq!(bucket("A").unwrap_err().code().as_str(), "InvalidBucketName");
         assert_eq!(key("a".repeat(1025)).unwrap_err().code().as_str(), "KeyTooLongError");
     }
 
     #[test]
-    fn what_xml_cannot_carry_is_replaced() {
+    fn invalid_xml_characters_are_replaced() {
         for (text, written) in [
             ("plain \t\r\n\u{7F}\u{85} \u{10FFFF}", "plain \t\r\n\u{7F}\u{85} \u{10FFFF}"),
             ("a\u{1}b\0", "a\u{FFFD}b\u{FFFD}"),

@@ -1,8 +1,7 @@
-//! The last touch on every answer: names for the request, and errors in the form that AWS gives them.
+//! Post-processing of every response.
 //!
-//! s3s writes errors with code and message alone, some of them before any of our code ran. Here they become what AWS would
-//! write ([`document`]); and an answer to HEAD never has a body. XML that says something else to its reader than it did to
-//! its writer is put right.
+//! Adds the request ids, completes error documents (see [`error_document`]), removes the body from responses to HEAD,
+//! and escapes characters that an XML parser would alter or reject.
 
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, SERVER, TRANSFER_ENCODING};
@@ -16,12 +15,12 @@ const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
 const EXTENDED_ID: HeaderName = HeaderName::from_static("x-amz-id-2");
 const BUCKET_REGION: HeaderName = HeaderName::from_static("x-amz-bucket-region");
 
-/// A document that an operation has written itself.
+/// An XML body that an operation has serialized itself.
 #[derive(Debug, Clone)]
 pub struct PrebuiltBody(pub Bytes);
 
 impl PrebuiltBody {
-    /// An answer in which it takes the place of what s3s writes, once that is [finished](finish).
+    /// A response whose body [`finish`] replaces with this one.
     pub fn into_response<T: Default>(self) -> S3Response<T> {
         let mut answer = S3Response::new(T::default());
         answer.extensions.insert(self);
@@ -29,18 +28,18 @@ impl PrebuiltBody {
     }
 }
 
-/// Writes an error as an answer. Falls back to a bare status where not even that can be written.
+/// Converts an error to a response. Falls back to a bare status if it cannot be serialized.
 pub fn from_error(error: S3Error) -> HttpResponse {
     let status = error.status_code().unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     error.to_http_response().unwrap_or_else(|error| {
-        tracing::error!(%error, "an error could not be written");
+        tracing::error!(%error, "cannot serialize an error response");
         let mut answer = HttpResponse::new(Body::empty());
         *answer.status_mut() = status;
         answer
     })
 }
 
-/// Finishes an answer. A status among its extensions is the one that it gets: s3s has one for each operation.
+/// Finishes a response. A `StatusCode` in its extensions overrides the fixed status that s3s uses for the operation.
 pub fn finish(mut answer: HttpResponse, asked: ResponseContext<'_>) -> HttpResponse {
     if let Some(status) = answer.extensions_mut().remove::<StatusCode>() {
         *answer.status_mut() = status;
@@ -53,14 +52,14 @@ pub fn finish(mut answer: HttpResponse, asked: ResponseContext<'_>) -> HttpRespo
         if answer.status().is_client_error() || answer.status().is_server_error() {
             answer.headers_mut().remove(CONTENT_LENGTH);
             answer.headers_mut().remove(CONTENT_TYPE);
-            // There is no document that could name the region. Clients ask like this for it, without a right to anything.
+            // There is no body to carry the region. Clients discover it with a HEAD request, even without permissions.
             if matches!(answer.status(), StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN)
                 && let Ok(region) = HeaderValue::try_from(asked.region)
             {
                 answer.headers_mut().insert(BUCKET_REGION, region);
             }
         } else if answer.headers().contains_key(CONTENT_RANGE) {
-            // s3s answers every HEAD with 200; one for a part is answered as the GET would be.
+            // s3s returns 200 for every HEAD, but a partial one must have the same status as the GET.
             *answer.status_mut() = StatusCode::PARTIAL_CONTENT;
         }
         *answer.body_mut() = Body::empty();
@@ -88,11 +87,11 @@ fn is_xml(answer: &HttpResponse) -> bool {
     answer.headers().get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/xml"))
 }
 
-/// A document that its reader reads as it was meant, where it would not: a carriage return becomes a line feed in every
-/// reader unless it is escaped, and two characters that s3s lets pass are no XML at all.
+/// Escapes carriage returns, which XML parsers turn into line feeds, and replaces U+FFFE and U+FFFF, which s3s passes
+/// through although XML forbids them. Returns `None` if nothing changes.
 fn faithful(text: &Bytes) -> Option<Bytes> {
     let noncharacter = |window: &[u8]| matches!(window, [0xEF, 0xBF, 0xBE | 0xBF]);
-    // Nearly every document has neither, nor a character that begins as those two do.
+    // Fast path: most documents contain neither a CR nor the first byte of those characters.
     memchr::memchr2(b'\r', 0xEF, text)?;
     if !text.contains(&b'\r') && !text.windows(3).any(noncharacter) {
         return None;
@@ -113,15 +112,15 @@ fn faithful(text: &Bytes) -> Option<Bytes> {
     Some(Bytes::from(written))
 }
 
-/// Has a request answered by s3s, whatever comes of it.
+/// Passes a request to s3s and converts any failure to a response.
 pub async fn call(s3: &S3Service, request: Request<Body>) -> HttpResponse {
-    // In a box: every request is moved about with room for all that it may wait for.
+    // Boxed, because this large future would otherwise be part of every request's future.
     match Box::pin(s3.call(request)).await {
         Ok(answer) => answer,
         Err(error) => match error.into_std_error().downcast::<S3Error>() {
             Ok(error) => from_error(*error),
             Err(error) => {
-                tracing::error!(%error, "a request could not be answered");
+                tracing::error!(%error, "s3s failed to handle a request");
                 from_error(s3_error!(InternalError))
             }
         },
@@ -150,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_its_resource_and_request() {
+    fn error_includes_resource_and_request_id() {
         let answer = finished(&Method::GET);
         let id = answer.headers()["x-amz-request-id"].to_str().unwrap().to_owned();
         let text = String::from_utf8(answer.body().bytes().unwrap().to_vec()).unwrap();
@@ -170,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn xml_says_to_its_reader_what_it_did_to_its_writer() {
+    fn carriage_returns_and_noncharacters_are_sanitized() {
         for (written, expected) in [
             ("<a>b\nc\td</a>", None),
             ("<a>b\rc</a>", Some("<a>b&#13;c</a>")),

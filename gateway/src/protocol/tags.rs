@@ -1,31 +1,26 @@
-//! Tags of objects and buckets: the two ways in which clients write them, and what they may be.
+//! Parses and validates the tags of objects and buckets, from a header or an XML `TagSet`.
 //!
-//! Tags are a set. They are kept sorted, so that equal sets are shown equally, however they were written.
+//! Tags are stored sorted, so that equal sets are always returned in the same order.
 
 use s3s::dto::Tag;
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 
 use crate::http::url_encoding;
 
-/// The most tags of an object.
 pub const OBJECT_TAGS_MAX: usize = 10;
 
-/// The most tags of a bucket.
 pub const BUCKET_TAGS_MAX: usize = 50;
 
-/// The longest name, in characters.
 const NAME_CHARS_MAX: usize = 128;
 
-/// The longest value, in characters.
 const VALUE_CHARS_MAX: usize = 256;
 
-/// What the names of AWS's own tags begin with.
+/// The prefix that AWS reserves for system tags.
 const RESERVED: &str = "aws:";
 
-/// Names and values.
 pub type Tags = Vec<(String, String)>;
 
-/// What `x-amz-tagging` says: the query part of an URL.
+/// Parses `x-amz-tagging`, which is formatted as a URL query.
 pub fn from_header(text: &str) -> S3Result<Tags> {
     let malformed = || {
         s3_error!(
@@ -47,7 +42,7 @@ pub fn from_header(text: &str) -> S3Result<Tags> {
     checked(tags, OBJECT_TAGS_MAX)
 }
 
-/// What a `TagSet` says.
+/// Parses a `TagSet` with at most `max` tags.
 pub fn from_tag_set(set: Vec<Tag>, most: usize) -> S3Result<Tags> {
     let pair = |tag: Tag| match (tag.key, tag.value) {
         (Some(name), value) => Ok((name, value.unwrap_or_default())),
@@ -56,7 +51,6 @@ pub fn from_tag_set(set: Vec<Tag>, most: usize) -> S3Result<Tags> {
     checked(set.into_iter().map(pair).collect::<S3Result<_>>()?, most)
 }
 
-/// Tags as a `TagSet`.
 pub fn to_tag_set(tags: Tags) -> Vec<Tag> {
     tags.into_iter().map(|(name, value)| Tag { key: Some(name), value: Some(value) }).collect()
 }
@@ -77,7 +71,7 @@ fn checked(mut tags: Tags, most: usize) -> S3Result<Tags> {
     if tags.windows(2).any(|pair| pair[0].0 == pair[1].0) {
         return Err(s3_error!(InvalidTag, "Cannot provide multiple Tags with the same key"));
     }
-    // AWS looks at each tag first, and has a code of its own for too many.
+    // AWS validates each tag first, and uses a different code for too many tags.
     if tags.len() > most {
         let of = if most == OBJECT_TAGS_MAX { "Object tags" } else { "Bucket tag count" };
         let code = S3ErrorCode::Custom("BadRequest".into());
@@ -88,7 +82,7 @@ fn checked(mut tags: Tags, most: usize) -> S3Result<Tags> {
     Ok(tags)
 }
 
-/// Letters, digits and spaces of any script, and these.
+/// Letters, digits and spaces of any script, and some punctuation.
 fn is_allowed(char: char) -> bool {
     char.is_alphanumeric() || char == ' ' || (char.is_whitespace() && !char.is_control()) || "_.:/=+-@".contains(char)
 }
@@ -110,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_is_read_as_a_query() {
+    fn header_is_parsed_as_query() {
         for (text, tags) in [
             ("", &[][..]),
             ("foo=bar&bar", &[("bar", ""), ("foo", "bar")]),
@@ -125,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_tag_is_refused() {
+    fn invalid_tags_are_rejected() {
         let long = |count: usize| "ä".repeat(count);
         let many: Vec<_> = (0..11).map(|n| (n.to_string(), String::new())).collect();
         let many: Vec<_> = many.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();

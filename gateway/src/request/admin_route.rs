@@ -1,7 +1,7 @@
-//! The way to the administration: `/.cairn/v1/...`, signed by a root key with the same signatures as S3.
+//! Routes `/.cairn/v1/...` to the admin API. Requests must be signed with a root key, in the same way as S3 requests.
 //!
-//! No bucket's name begins with a dot, and a host that names a bucket never leads here, so nothing of S3 is shadowed. What
-//! is answered there is not decided here: whoever wires the process gives an [`AdminApi`].
+//! This shadows no S3 path: a bucket name cannot begin with a dot, and virtual-hosted requests never match. The node
+//! supplies the implementation as an [`AdminApi`].
 
 pub mod diagnostics;
 pub mod users;
@@ -20,16 +20,15 @@ use crate::http::metrics;
 
 pub use self::users::Users;
 
-/// Where the administration begins.
+/// The path prefix of the admin API.
 pub const ADMIN_PREFIX: &str = "/.cairn/v1/";
 
-/// The longest body of a request to the administration.
 pub const ADMIN_BODY_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Answers the administration's requests. Every caller has proved to hold a root key.
+/// Serves admin requests. Every caller has been authenticated with a root key.
 #[async_trait::async_trait]
 pub trait AdminApi: Send + Sync + 'static {
-    /// Answers one request with a status and a JSON document. `path` is what follows [`ADMIN_PREFIX`].
+    /// Returns the status and JSON body for one request. `path` is what follows [`ADMIN_PREFIX`].
     async fn call(&self, method: &Method, path: &str, query: &str, body: Bytes) -> (StatusCode, Bytes);
 
     /// A JSON report from local state if this node has no quorum, and `None` if it has one. The caller's root key was checked
@@ -39,17 +38,15 @@ pub trait AdminApi: Send + Sync + 'static {
     }
 }
 
-/// Brings requests to the administration.
+/// The s3s route of the admin API.
 pub struct AdminRoute {
     api: Arc<dyn AdminApi>,
     users: Users,
     keys: Arc<AccessKeyCache>,
-    /// Which hosts name buckets.
     pub hosts: Hosts,
 }
 
 impl AdminRoute {
-    /// To this administration, for the root keys among these.
     pub fn new(api: Arc<dyn AdminApi>, users: Users, keys: Arc<AccessKeyCache>, hosts: Hosts) -> Self {
         Self { api, users, keys, hosts }
     }
@@ -61,9 +58,9 @@ impl core::fmt::Debug for AdminRoute {
     }
 }
 
-/// Whether a request is for the administration.
+/// Whether a request is for the admin API.
 pub fn is_match(hosts: &Hosts, uri: &Uri, headers: &HeaderMap) -> bool {
-    // Where the host names a bucket, the whole path is a key of it.
+    // In a virtual-hosted request, the whole path is an object key.
     uri.path().starts_with(ADMIN_PREFIX) && hosts.bucket_name(headers, uri).is_none()
 }
 
@@ -82,14 +79,14 @@ impl S3Route for AdminRoute {
         cairn_metadata::authorship::sign(&credentials.access_key);
         let row = self.keys.row(&credentials.access_key).await?.ok_or_else(denied)?;
         if !row.root {
-            return Err(s3_error!(AccessDenied, "The administration is for root keys."));
+            return Err(s3_error!(AccessDenied, "The admin API requires a root access key."));
         }
         request.extensions.insert(row);
         Ok(())
     }
 
     async fn call(&self, mut request: S3Request<Body>) -> S3Result<S3Response<Body>> {
-        let limit = usize::try_from(ADMIN_BODY_BYTES_MAX).expect("a MiB fits everywhere");
+        let limit = usize::try_from(ADMIN_BODY_BYTES_MAX).expect("1 MiB fits in usize");
         let body = request.input.store_all_limited(limit).await.map_err(|error| BodyError::classify(&*error))?;
         // The key may have been removed or replaced while the body arrived.
         let access_key = request.credentials.as_ref().map_or("", |credentials| &credentials.access_key);
@@ -98,7 +95,7 @@ impl S3Route for AdminRoute {
         }
         let path = request.uri.path().strip_prefix(ADMIN_PREFIX).unwrap_or_default();
         let query = request.uri.query().unwrap_or_default();
-        // Keys are made where they are opened: nobody else sees their secrets.
+        // The gateway manages users itself, so that no other component sees their secrets.
         let answered = match path.strip_prefix("users") {
             Some(rest) if rest.is_empty() || rest.starts_with('/') => {
                 self.users.call(&request.method, rest.trim_start_matches('/')).await

@@ -28,7 +28,7 @@ pub struct Admission {
     pub authorizer: Authorizer,
 }
 
-/// What someone without a signature hears who wants to choose the answer's headers.
+/// Rejects `response-*` overrides, which anonymous requests may not use.
 fn judge_overrides(uri: &Uri) -> S3Result<()> {
     let overrides = query_string::pairs(uri.query().unwrap_or_default());
     if overrides.is_ok_and(|pairs| pairs.iter().any(|pair| pair.name.starts_with("response-"))) {
@@ -41,7 +41,7 @@ fn judge_overrides(uri: &Uri) -> S3Result<()> {
 }
 
 impl Admission {
-    /// Judges a request that was signed with this key, or with none.
+    /// Admits a request that was signed with `key`, or is anonymous.
     pub async fn admit(
         &self,
         key: Option<&VerifiedKey>,
@@ -59,7 +59,8 @@ impl Admission {
         }
         let has_document = matches!(shape.body, BodyKind::Xml { .. });
         let admitted = self.authorizer.authorize(principal, shape.name, has_document, question).await?;
-        // Before a byte of the body is read, and not before it is known that the asker may ask.
+        // Reject writes before the body is read, but only after authorization, so that the cluster's state is not
+        // disclosed.
         if let Some(covered) = self.authorizer.client.covered()
             && !matches!(*method, Method::GET | Method::HEAD)
         {
@@ -106,9 +107,9 @@ impl S3Access for Admission {
                 }
                 _ => None,
             };
-            // Whoever carried the body in hung its watch here; without one nothing could be verified.
+            // The service attaches a monitor to every request. Without it, the body could not be verified.
             let watch = watch.ok_or_else(|| s3_error!(InternalError))?;
-            // s3s finds nothing to read, and calls the difference an error of ours.
+            // s3s would report this mismatch on an empty body as an internal error.
             if watch.has_ended() && sha256.is_some_and(|promised| promised != Sha256::digest([])[..]) {
                 return Err(BodyError::Sha256.into());
             }

@@ -1,4 +1,4 @@
-//! Where s3s hands over: its operations, each a line that leads into the bucket or the object layer.
+//! Implements the `S3` trait of s3s by calling the operations in `crate::s3`.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::s3::bucket::unsupported::{self, methods};
 use crate::s3::object::raw_headers::NonAsciiHeaders;
 use crate::s3::{acl, multipart, object};
 
-/// The operations that are built. All others answer NotImplemented, before they get here.
+/// Dispatches supported operations. Validation rejects all others with NotImplemented before they get here.
 #[derive(Debug, Clone)]
 pub struct Dispatcher(pub Arc<Context>);
 

@@ -1,7 +1,6 @@
-//! The fast path for GetObject and HeadObject without query parameters, which bypasses the s3s dispatcher.
+//! The fast path for GetObject and HeadObject without query parameters, which bypasses the s3s dispatcher (ADR 0047).
 //!
 //! Such requests pass the same admission and run the same operation as all others.
-//! See `docs/adr/0047-fast-path-for-sigv4-and-simple-reads.md`.
 
 use std::sync::Arc;
 
@@ -17,16 +16,14 @@ use crate::http::url_encoding;
 use crate::request::admission::Admission;
 use crate::s3::object::get::{self, ReadRequest};
 
-/// Answers such requests.
+/// Serves simple reads.
 #[derive(Debug)]
 pub struct FastPath {
-    /// Who may do what.
     pub admission: Admission,
-    /// What operations work with.
     pub context: Arc<Context>,
 }
 
-/// What such a request wants.
+/// A request that is eligible for the fast path.
 #[derive(Debug)]
 pub struct SimpleRead {
     operation: &'static str,
@@ -34,7 +31,8 @@ pub struct SimpleRead {
 }
 
 impl SimpleRead {
-    /// Of a request without its signature, if it is such a one. What is malformed is for s3s to refuse.
+    /// Returns `None` if the request is not eligible. Malformed requests are left for s3s to reject. The signature must
+    /// already have been removed.
     pub fn from_request(head: &request::Parts, hosts: &Hosts) -> Option<Self> {
         let operation = match (&head.method, head.uri.query()) {
             (&Method::GET, None | Some("x-id=GetObject")) => "GetObject",

@@ -1,14 +1,16 @@
-//! Requests whose heads s3s cannot read as they are meant.
+//! Rewrites valid requests that s3s would reject or misinterpret.
 //!
-//! It takes one tag where HTTP allows a list, refuses a range or a date that it cannot parse where HTTP and AWS pass over
-//! it, takes no metadata in several headers of one name and no text beyond ASCII in those that are given back, and does not
-//! know that headers may stand in the query of a signed URL, or that a plus sign in the name of a copy's source is a space. Nothing of a head may be changed before its signature is
-//! verified. So such a request is claimed as a route of our own: s3s verifies it and hands it over, it is mended here, and
-//! goes through a second s3s without a signature, under the name of whoever signed it, if anybody did.
+//! s3s accepts only one ETag where HTTP allows a list, and rejects malformed ranges and dates that AWS ignores. It does
+//! not support repeated metadata headers, non-ASCII content headers, headers in the query of a presigned URL, or `+` as
+//! a space in a copy source.
+//!
+//! A request must not change before its signature is verified. These requests therefore take a custom route: s3s
+//! verifies the signature, this module normalizes the request, and a second s3s service receives it with the verified
+//! key in place of the signature.
 //!
 //! ```text
 //! s3s: signature -+-> access -> operation                       nearly all requests
-//!                 +-> mend -> s3s without routes: access -> operation
+//!                 +-> normalize -> s3s without routes: access -> operation
 //! ```
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, header};
@@ -19,7 +21,7 @@ use crate::authn::VerifiedKey;
 use crate::http::query_string::{self, Pair, with_query};
 use crate::s3::object::raw_headers::{CONTENT_HEADERS, NonAsciiHeaders, OriginalHeaders, non_ascii_value};
 
-/// The parameters of a signature of version 4, in lower case.
+/// The SigV4 query parameters, in lower case.
 const OF_SIGNATURES: &[&str] = &[
     "x-amz-algorithm",
     "x-amz-content-sha256",
@@ -31,11 +33,11 @@ const OF_SIGNATURES: &[&str] = &[
     "x-amz-signedheaders",
 ];
 
-/// The headers of reads that are read by us, as they were sent, and that s3s may find malformed.
+/// Headers of GET and HEAD that the gateway parses itself, and that s3s might reject.
 const OF_READS: [HeaderName; 5] =
     [header::IF_MATCH, header::IF_MODIFIED_SINCE, header::IF_NONE_MATCH, header::IF_UNMODIFIED_SINCE, header::RANGE];
 
-/// Conditions of writes that name a tag. s3s wants it quoted, or made of letters and digits; AWS takes it as it is.
+/// Write preconditions that carry an ETag. s3s requires it to be quoted or alphanumeric, and AWS does not.
 const TAGS_OF_WRITES: [HeaderName; 4] = [
     header::IF_MATCH,
     header::IF_NONE_MATCH,
@@ -45,7 +47,7 @@ const TAGS_OF_WRITES: [HeaderName; 4] = [
 
 const COPY_SOURCE: HeaderName = HeaderName::from_static("x-amz-copy-source");
 
-/// Headers of an answer that whoever signs a read may choose by a parameter.
+/// The `response-*` parameters of a signed read, and the headers that they override.
 const CHOSEN: [(&str, HeaderName); 5] = [
     ("response-cache-control", header::CACHE_CONTROL),
     ("response-content-disposition", header::CONTENT_DISPOSITION),
@@ -54,14 +56,14 @@ const CHOSEN: [(&str, HeaderName); 5] = [
     ("response-content-type", header::CONTENT_TYPE),
 ];
 
-/// The header of the answer that a parameter chooses, where its text goes beyond ASCII.
+/// The header that a parameter overrides, if its value is not ASCII.
 fn chosen(pair: &Pair<'_>) -> Option<HeaderName> {
     let name = CHOSEN.iter().find(|(parameter, _)| pair.name == *parameter).map(|(_, name)| name.clone())?;
     let beyond = !pair.value.is_ascii() && HeaderValue::from_bytes(pair.value.as_bytes()).is_ok();
     beyond.then_some(name)
 }
 
-/// Whether a request needs to be mended.
+/// Whether a request needs normalization.
 pub fn is_needed(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
     let read = matches!(*method, Method::GET | Method::HEAD);
     if read && OF_READS.iter().any(|name| headers.contains_key(name) && !is_readable(headers, name)) {
@@ -88,11 +90,11 @@ pub fn is_needed(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
     if !query.contains("X-Amz-Signature") {
         return false;
     }
-    // What cannot be decoded is for s3s to refuse.
+    // A malformed query is left for s3s to reject.
     query_string::pairs(query).is_ok_and(|pairs| pairs.iter().any(is_header))
 }
 
-/// A tag that s3s cannot read because it lacks its quotes, with them.
+/// Adds quotes to an ETag that s3s cannot parse without them.
 fn unquoted(headers: &HeaderMap, name: &HeaderName) -> Option<HeaderValue> {
     let sent = headers.get(name)?.to_str().ok()?.trim();
     if sent.contains(['"', ',']) || ETagCondition::parse_http_header(sent.as_bytes()).is_ok() {
@@ -101,15 +103,15 @@ fn unquoted(headers: &HeaderMap, name: &HeaderName) -> Option<HeaderValue> {
     HeaderValue::try_from(format!("\"{sent}\"")).ok()
 }
 
-/// The source of a copy, where a space in its name is a plus sign, as in forms.
+/// Rewrites `+` as `%20` in the copy source, if it contains any.
 fn with_spaces(headers: &HeaderMap) -> Option<HeaderValue> {
     let sent = headers.get(&COPY_SOURCE)?.to_str().ok()?;
     sent.contains('+').then(|| HeaderValue::try_from(sent.replace('+', "%20")).ok())?
 }
 
-/// Names of metadata that came more than once.
+/// The names of metadata headers that occur more than once.
 fn repeated_metadata(headers: &HeaderMap) -> Vec<HeaderName> {
-    // Nearly no request has any header twice.
+    // Most requests have no repeated header.
     if headers.len() == headers.keys_len() {
         return Vec::new();
     }
@@ -118,12 +120,12 @@ fn repeated_metadata(headers: &HeaderMap) -> Vec<HeaderName> {
     headers.keys().filter(repeated).cloned().collect()
 }
 
-/// Makes one value, with commas, of metadata that came in several headers of one name: as AWS does, and signatures.
+/// Joins repeated metadata headers with commas, as AWS and the signature algorithms do.
 pub fn join_metadata(headers: &mut HeaderMap) {
     for name in repeated_metadata(headers) {
         let values: Vec<&[u8]> = headers.get_all(&name).iter().map(HeaderValue::as_bytes).collect();
         let joined = HeaderValue::from_bytes(&values.join(&b","[..]));
-        headers.insert(name, joined.expect("values and commas are a value"));
+        headers.insert(name, joined.expect("header values joined by commas are a valid header value"));
     }
 }
 
@@ -144,21 +146,22 @@ fn is_of_signature(pair: &Pair<'_>) -> bool {
     OF_SIGNATURES.iter().any(|name| pair.name.eq_ignore_ascii_case(name))
 }
 
-/// Whether a parameter of a signed URL stands for a header: newer clients move them there.
+/// Whether a parameter of a presigned URL represents a header. Newer clients move headers into the query.
 fn is_header(pair: &Pair<'_>) -> bool {
     let begin = pair.name.get(.."x-amz-".len());
     begin.is_some_and(|begin| begin.eq_ignore_ascii_case("x-amz-")) && !is_of_signature(pair)
 }
 
-/// Mends a request whose signature was verified, if it has one.
+/// Normalizes a request. Its signature, if any, must have been verified.
 pub fn normalize(request: S3Request<Body>) -> S3Result<Request<Body>> {
     let S3Request { input, method, uri, mut headers, mut extensions, credentials, trailing_headers, .. } = request;
-    // Nobody else may choose what an answer says: the parameters of others stay, and are refused.
+    // Only signed requests may override response headers. Otherwise the parameters stay in the query and are rejected
+    // later.
     let may_choose = method == Method::GET && credentials.is_some();
     if let Some(credentials) = credentials {
         extensions.insert(VerifiedKey { access_key: credentials.access_key });
     }
-    // The body has left its chunks already, and what stood behind them is known to the first s3s alone.
+    // The first s3s service has already decoded `aws-chunked`, so its trailers must be passed on.
     if let Some(trailers) = trailing_headers {
         extensions.insert(trailers);
     }
@@ -202,7 +205,7 @@ pub fn normalize(request: S3Request<Body>) -> S3Result<Request<Body>> {
 }
 
 fn hoist(pair: &Pair<'_>, headers: &mut HeaderMap) -> S3Result<()> {
-    let malformed = || s3_error!(InvalidArgument, "The parameter {} cannot be a header.", pair.name);
+    let malformed = || s3_error!(InvalidArgument, "The parameter {} is not a valid header.", pair.name);
     let name = HeaderName::try_from(&*pair.name).map_err(|_| malformed())?;
     let value = HeaderValue::try_from(&*pair.value).map_err(|_| malformed())?;
     if headers.insert(&name, value.clone()).is_some_and(|sent| sent != value) {
@@ -224,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_s3s_cannot_read_is_mended() {
+    fn only_unparsable_read_headers_need_normalization() {
         let date = "Sun, 06 Nov 1994 08:49:37 GMT";
         for (sent, needed) in [
             (&[][..], false),
@@ -241,12 +244,12 @@ mod tests {
             for method in [Method::GET, Method::HEAD] {
                 assert_eq!(is_needed(&method, &Uri::from_static("/b/k"), &headers(sent)), needed, "{sent:?}");
             }
-            assert!(!is_needed(&Method::PUT, &Uri::from_static("/b/k"), &headers(sent)), "s3s refuses: {sent:?}");
+            assert!(!is_needed(&Method::PUT, &Uri::from_static("/b/k"), &headers(sent)), "s3s rejects: {sent:?}");
         }
     }
 
     #[test]
-    fn a_tag_without_quotes_is_a_tag() {
+    fn unquoted_etag_needs_normalization() {
         for (sent, needed) in
             [("a_b", true), ("\"a_b\"", false), ("*", false), ("ab12-3", false), ("\"a\", \"b\"", false)]
         {
@@ -258,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plus_in_the_name_of_a_source_is_a_space() {
+    fn plus_in_copy_source_is_a_space() {
         for (sent, meant) in [("/b/a+b%2Bc", Some("/b/a%20b%2Bc")), ("/b/a%20b%2Bc", None)] {
             let sent = headers(&[("x-amz-copy-source", sent)]);
             assert_eq!(with_spaces(&sent), meant.map(HeaderValue::from_static));
@@ -267,12 +270,12 @@ mod tests {
     }
 
     #[test]
-    fn metadata_of_one_name_is_one_value() {
+    fn repeated_metadata_is_joined() {
         let mut sent = headers(&[("x-amz-meta-a", "1"), ("x-amz-meta-b", "2"), ("x-amz-meta-a", "3, 4"), ("via", "x")]);
         sent.append("via", HeaderValue::from_static("y"));
         assert!(is_needed(&Method::PUT, &Uri::from_static("/b/k"), &sent));
         join_metadata(&mut sent);
-        assert!(!is_needed(&Method::PUT, &Uri::from_static("/b/k"), &sent), "other headers may come twice");
+        assert!(!is_needed(&Method::PUT, &Uri::from_static("/b/k"), &sent), "other headers may be repeated");
         assert_eq!(
             (sent["x-amz-meta-a"].to_str().unwrap(), sent["x-amz-meta-b"].to_str().unwrap(), sent.len()),
             ("1,3, 4", "2", 4)
@@ -280,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_beyond_ascii_go_around_s3s() {
+    fn non_ascii_headers_bypass_s3s() {
         let name = "attachment; filename=\"é—.pdf\"";
         let mut sent = headers(&[("cache-control", "no-cache")]);
         sent.insert(header::CONTENT_DISPOSITION, HeaderValue::from_bytes(name.as_bytes()).unwrap());
@@ -292,11 +295,11 @@ mod tests {
         assert!(!is_needed(&Method::PUT, &Uri::from_static("/b/k"), &sent));
         assert_eq!((NonAsciiHeaders::take(&mut sent), sent.len()), (None, 1));
         sent.insert(header::CONTENT_DISPOSITION, HeaderValue::from_bytes(b"\xE9").unwrap());
-        assert!(!is_needed(&Method::PUT, &Uri::from_static("/b/k"), &sent), "no text: s3s refuses it");
+        assert!(!is_needed(&Method::PUT, &Uri::from_static("/b/k"), &sent), "not UTF-8: s3s rejects it");
     }
 
     #[test]
-    fn an_answer_may_be_chosen_beyond_ascii() {
+    fn non_ascii_response_override_needs_normalization() {
         for (query, needed) in [
             ("response-content-disposition=%C3%A9", true),
             ("response-content-disposition=e", false),
@@ -310,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_in_a_signed_query_are_found() {
+    fn headers_in_presigned_query_need_normalization() {
         for (query, needed) in [
             ("X-Amz-Signature=s&X-Amz-Date=d&x-id=GetObject", false),
             ("X-Amz-Signature=s&x-amz-checksum-mode=ENABLED", true),

@@ -11,16 +11,15 @@ use crate::request::admin_route::{self, AdminRoute};
 use crate::request::normalize::{is_needed, normalize};
 use crate::s3::control;
 
-/// What s3s verifies and then hands to us: requests to the administration and to S3 Control, and those that are to be mended.
+/// Requests that s3s verifies but does not dispatch.
 #[derive(Debug)]
 pub struct Routes {
-    /// The way to the administration.
     pub admin: AdminRoute,
-    /// Answers mended requests, and what others become.
+    /// Serves normalized requests and the subrequests of S3 Control.
     pub verified: S3Service,
 }
 
-/// Whether one of the [`Routes`] wants a request.
+/// Whether a request takes one of the [`Routes`].
 pub fn is_routed(hosts: &Hosts, method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
     admin_route::is_match(hosts, uri, headers) || control::is_match(uri, headers) || is_needed(method, uri, headers)
 }
@@ -35,7 +34,7 @@ impl S3Route for Routes {
         if self.admin.is_match(&request.method, &request.uri, &request.headers, &mut request.extensions) {
             return self.admin.check_access(request).await;
         }
-        // What the caller may do, or nobody, is judged behind the mending, as for everyone else.
+        // Authorization happens after normalization, as for any other request.
         Ok(())
     }
 

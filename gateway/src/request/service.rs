@@ -44,44 +44,37 @@ use crate::s3::object::raw_headers::NonAsciiHeaders;
 use crate::s3::post_object;
 use crate::web::{WebContext, cors, website};
 
-/// How long the question whether the server is ready may take.
+/// Timeout of the readiness check.
 const READY_PATIENCE: Duration = Duration::from_secs(2);
 
 /// How often a GET is executed again for lack of memory. More than once only if its result keeps growing.
 const REPEATS_MAX: usize = 3;
 
-/// Answers requests.
+/// Handles the requests of a gateway.
 #[derive(Debug)]
 pub struct Service {
-    /// What verifies signatures of version 4 and dispatches.
+    /// The s3s service that verifies SigV4 signatures and then dispatches.
     pub s3: S3Service,
-    /// What dispatches requests whose caller is known.
+    /// The s3s service for requests whose signature is already verified.
     pub verified: S3Service,
     /// Serves diagnostics when there is no quorum.
     pub diagnostics: Diagnostics,
-    /// What answers those of them that only read or write an object.
     pub fast_path: FastPath,
-    /// Verifies signatures.
     pub authenticator: Arc<Authenticator>,
     /// Serves CORS and websites.
     pub web: WebContext,
-    /// Names requests.
     pub ids: RequestIds,
-    /// Says whether metadata can be read.
+    /// Used by the readiness check.
     pub client: Client,
-    /// Times requests.
     pub clock: Arc<dyn Clock>,
-    /// Which hosts name buckets.
     pub hosts: Hosts,
-    /// Counts requests.
     pub traffic: RequestMetrics,
     /// The memory that requests may hold.
     pub budgets: Arc<Budgets>,
-    /// Whether it is about to end.
     pub leaving: Shutdown,
 }
 
-/// A body as requests bring it.
+/// The bounds on the type of a request body.
 pub trait RequestBody:
     http_body::Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + Unpin + 'static
 {
@@ -92,13 +85,13 @@ impl<B: http_body::Body<Data = Bytes, Error: std::error::Error + Send + Sync> + 
 {
 }
 
-/// The length of an answer's body, as it says itself.
+/// The declared length of a response body.
 fn declared_bytes(answer: &HttpResponse) -> u64 {
     let said = answer.headers().get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
     said.unwrap_or_else(|| http_body::Body::size_hint(answer.body()).lower())
 }
 
-/// A short answer for people and probes.
+/// A plain-text response.
 fn in_words(status: StatusCode, text: String) -> HttpResponse {
     let mut answer = HttpResponse::new(Body::from(text));
     *answer.status_mut() = status;
@@ -107,7 +100,7 @@ fn in_words(status: StatusCode, text: String) -> HttpResponse {
 }
 
 impl Service {
-    /// Answers one request, from a connection or from a simulation. Whatever happens, there is an answer.
+    /// Handles one request from a connection or a simulation. Every failure becomes a response.
     pub fn respond_to<B: RequestBody>(
         &self,
         request: Request<B>,
@@ -119,7 +112,7 @@ impl Service {
         parts.extensions.insert(Arc::clone(&watch));
         let body = if incoming.is_end_stream() {
             watch.end();
-            // s3s sees that there is nothing to read; the watch judges an empty body all the same.
+            // s3s sees an empty body, and the monitor still verifies its digests.
             Body::http_body_unsync(MonitoredBody::new(
                 http_body_util::Empty::new(),
                 Arc::clone(&watch),
@@ -129,7 +122,7 @@ impl Service {
             let watched = MonitoredBody::new(incoming, Arc::clone(&watch), Arc::clone(&transfer));
             Body::http_body_unsync(MaybeDocument::Streaming(watched, Arc::clone(&self.budgets)))
         };
-        // From here on nothing depends on where the body comes from, so it is compiled once and not for each caller.
+        // Erase the body type, so that the rest is compiled only once.
         self.answer_boxed(Request::from_parts(parts, body), watch, transfer)
     }
 
@@ -246,8 +239,8 @@ impl Service {
             response::finish(response::from_error(s3_error!(InternalError)), asked)
         });
         if keeps_connections && (!watch.has_ended() || self.leaving.is_draining()) {
-            // The rest of the body stands before the next request, or there will be nobody to answer that. A client that is not told
-            // would send it into a connection that is being closed.
+            // The connection cannot be reused if the body is unread or the gateway is shutting down. Without this
+            // header, the client would send its next request on a closing connection.
             answered.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         let took = self.clock.elapsed().since(begun);
@@ -265,12 +258,12 @@ impl Service {
             operation = watch.operation().unwrap_or_default(),
             status = answered.status().as_u16(),
             micros = took.as_micros() as u64,
-            "answered"
+            "request completed"
         );
         answered
     }
 
-    /// The region that clients hear of.
+    /// The region that is reported to clients.
     fn here(&self) -> &str {
         self.authenticator.region.as_deref().unwrap_or(DEFAULT_REGION)
     }
@@ -304,14 +297,14 @@ impl Service {
             Err(error) => Err(error),
         };
         let answered = answered.unwrap_or_else(response::from_error);
-        // s3s calls every body that it cannot read an internal error; the watch knows better.
+        // s3s reports every unreadable body as an internal error. The monitor has the real cause.
         match watch.error() {
             Some(fault) if answered.status().is_server_error() => response::from_error(fault.clone().into()),
             _ => answered,
         }
     }
 
-    /// Health, for whoever comes without a signature: `/health/...` could be an object, and to a signed request it is.
+    /// Serves health checks. Only unsigned requests match, because `/health/...` is also a valid object path.
     async fn health(&self, request: &Request<Body>) -> Option<HttpResponse> {
         let path = request.uri().path();
         let which = path.strip_prefix("/health/")?;
@@ -330,21 +323,21 @@ impl Service {
         }
     }
 
-    /// The same as [`Self::ready`], for whoever may send requests by the answer.
+    /// Like [`Self::ready`], but records that a load balancer is polling.
     pub async fn probe_ready(&self) -> Result<(), String> {
         self.leaving.record_probe();
         self.ready().await
     }
 
-    /// Whether requests can be answered: whether the metadata can be read, as of now. Says why not.
+    /// The gateway is ready if it is not shutting down and a linearizable metadata read succeeds.
     pub async fn ready(&self) -> Result<(), String> {
         if self.leaving.is_draining() {
-            return Err("it was told to end".to_owned());
+            return Err("shutting down".to_owned());
         }
         match tokio::time::timeout(READY_PATIENCE, self.client.read()).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(error)) => Err(format!("the metadata cannot be read: {error}")),
-            Err(_) => Err(format!("the metadata could not be read within {} s", READY_PATIENCE.as_secs())),
+            Ok(Err(error)) => Err(format!("cannot read metadata: {error}")),
+            Err(_) => Err(format!("metadata read timed out after {} s", READY_PATIENCE.as_secs())),
         }
     }
 }

@@ -1,13 +1,12 @@
-//! What stands between a verified signature and an operation: nothing that a client asks for is silently ignored.
+//! Rejects requests for anything that is not implemented, so that nothing is silently ignored.
 //!
-//! s3s dispatches what it does not know to the nearest operation (`DELETE /bucket?madeUp` deletes the bucket) and parses
-//! headers that nobody looks at. So every request that passed its signature is judged here, before a byte of its body is
-//! read: the operation must be built, each query parameter and each `x-amz-*` header must be one that this operation
-//! honours, and a header that may only have its default value must have it. Everything else is answered with
-//! NotImplemented, aloud.
+//! s3s dispatches an unknown subresource to the nearest operation (`DELETE /bucket?madeUp` would delete the bucket),
+//! and it accepts headers that no handler reads. Every authenticated request is therefore checked before its body is
+//! read. The operation must be supported, and so must each query parameter and `x-amz-*` header. Anything else fails
+//! with NotImplemented.
 //!
-//! - [`operations`]: what is built, and what each operation honours
-//! - [`query`]: parameters and sub-resources
+//! - [`operations`]: the supported operations, with their parameters and headers
+//! - [`query`]: parameters and subresources
 //! - [`headers`]: `x-amz-*` headers and their values
 
 pub mod headers;
@@ -19,7 +18,7 @@ use s3s::S3Result;
 
 use self::operations::OperationSpec;
 
-/// Judges a request by the operation that s3s found for it.
+/// Validates a request against the operation that s3s selected for it.
 pub fn validate(operation: &str, uri: &Uri, headers: &HeaderMap) -> S3Result<&'static OperationSpec> {
     let shape = operations::find(operation)?;
     query::validate(shape, uri.query().unwrap_or_default())?;

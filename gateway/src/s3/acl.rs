@@ -1,5 +1,4 @@
-//! Access control lists of buckets and objects: told, set, and given to what is new. What they mean stands in
-//! [`cairn_iam::principal`].
+//! The ACL operations, and the initial ACLs of new buckets and objects. [`cairn_iam::acl`] evaluates ACLs.
 
 use core::ops::ControlFlow;
 
@@ -26,7 +25,7 @@ use crate::context::Context;
 use crate::protocol::error::{GatewayError, unexpected};
 use crate::protocol::grants::{self, RequestedAcl};
 
-/// Everybody who is granted something must be somebody.
+/// Checks that every grantee is an existing user.
 fn judge_known(cluster: ClusterId, view: &View, grants: &[Grant]) -> Result<(), GatewayError> {
     let root = cluster_owner(cluster);
     let mut unknown: Vec<&str> = grants
@@ -46,16 +45,16 @@ fn judge_known(cluster: ClusterId, view: &View, grants: &[Grant]) -> Result<(), 
     if unknown.is_empty() { Ok(()) } else { Err(s3_error!(InvalidArgument, "Invalid id").into()) }
 }
 
-/// Nothing for the public where that is blocked.
+/// Rejects public grants if `BlockPublicAcls` is set.
 fn judge_allowed(bucket_access: &BucketAccess, grants: &[Grant]) -> S3Result<()> {
     if bucket_access.block.block_acls && acl::is_public(grants) {
-        return Err(s3_error!(AccessDenied, "Public access control lists are blocked."));
+        return Err(s3_error!(AccessDenied, "Public ACLs are blocked by the BlockPublicAcls setting."));
     }
     Ok(())
 }
 
 impl Context {
-    /// The list of a bucket that is about to be made.
+    /// The ACL of a new bucket.
     pub async fn new_bucket_acl(&self, owner: &str, headers: &HeaderMap) -> Result<Option<Acl>, GatewayError> {
         let Some(asked) = grants::from_headers(headers)? else { return Ok(None) };
         let grants = grants(&asked, owner, owner);
@@ -65,8 +64,8 @@ impl Context {
 }
 
 impl Decision {
-    /// The list of an object that is about to be made. It belongs to whoever makes it; what nobody signed, and what root
-    /// makes, belongs to the owner of the bucket.
+    /// The ACL of a new object. The writer owns the object, except that the bucket owner owns objects written by root
+    /// or anonymously.
     pub fn new_object_acl(&self, headers: &HeaderMap) -> Result<Option<Acl>, GatewayError> {
         let identity = self.identity();
         let said = grants::from_headers(headers)?;
@@ -83,7 +82,7 @@ impl Decision {
         }
         let bucket_access = self.bucket_access()?;
         if !bucket_access.acls_enabled() {
-            // Nothing may be said of who owns it or may do what but what is so anyway.
+            // With ACLs disabled, the only accepted ACL is full control for the bucket owner.
             return match said.is_none_or(|said| gives_to(&said, &bucket_owner)) {
                 true => Ok(None),
                 false => Err(not_supported().into()),
@@ -102,7 +101,7 @@ impl Decision {
     }
 }
 
-/// What a request that sets a list says: in its headers or its body.
+/// The ACL that a PUT specifies, in its headers or in its body.
 fn asked(headers: &HeaderMap, document: Option<&AccessControlPolicy>, owner: &str) -> S3Result<RequestedAcl> {
     match (grants::from_headers(headers)?, document) {
         (Some(_), Some(_)) => Err(s3_error!(UnexpectedContent, "This request does not support content")),
@@ -111,19 +110,18 @@ fn asked(headers: &HeaderMap, document: Option<&AccessControlPolicy>, owner: &st
         (None, Some(document)) => {
             let named = document.owner.as_ref().and_then(|owner| owner.id.as_deref());
             if named.is_some_and(|named| named != owner) {
-                return Err(s3_error!(AccessDenied, "The owner of a list cannot be changed."));
+                return Err(s3_error!(AccessDenied, "The owner in an ACL cannot be changed."));
             }
             Ok(RequestedAcl::Grants(grants::from_document(document)?))
         }
     }
 }
 
-/// What a client hears who speaks of lists where they count for nothing.
 fn not_supported() -> S3Error {
     s3_error!(AccessControlListNotSupported, "The bucket does not allow ACLs")
 }
 
-/// Whether a list gives everything to the owner of the bucket, and nothing to anybody else.
+/// Whether an ACL gives full control to the bucket owner and nothing to others.
 fn gives_to(asked: &RequestedAcl, bucket_owner: &str) -> bool {
     match asked {
         RequestedAcl::Canned(canned) => *canned == CannedAcl::BucketOwnerFullControl,
@@ -161,14 +159,12 @@ fn requested(
     Ok(acl::to_stored(owner, &bucket_access.owner, grants))
 }
 
-/// GetBucketAcl.
 pub fn get_bucket_acl(decision: &Decision) -> Result<GetBucketAclOutput, GatewayError> {
     let bucket_access = decision.bucket_access()?;
     let (owner, grants) = shown(decision, &bucket_access, bucket_access.acl());
     Ok(GetBucketAclOutput { grants: Some(grants), owner: Some(owner) })
 }
 
-/// PutBucketAcl.
 pub async fn put_bucket_acl(
     mut authorized: AuthorizedWrite,
     input: PutBucketAclInput,
@@ -184,7 +180,6 @@ pub async fn put_bucket_acl(
     authorized.change_bucket(change).await
 }
 
-/// GetObjectAcl.
 pub fn get_object_acl(decision: &Decision) -> Result<GetObjectAclOutput, GatewayError> {
     let (owner, grants) = shown(decision, &decision.bucket_access()?, decision.object()?.attributes.acl.as_ref());
     Ok(GetObjectAclOutput { grants: Some(grants), owner: Some(owner), ..GetObjectAclOutput::default() })

@@ -1,18 +1,5 @@
-//! Buckets: making, finding, listing and removing them, and listing what is in them.
-//!
-//! - [`cors`]: cross-origin rules; [`lock`]: whether versions can be locked
-//! - [`policy`], [`public_access`], [`ownership`]: who may do what
-//! - [`encryption`]: how new objects are encrypted that do not say it themselves
-//! - [`lifecycle`]: what goes by itself
-//! - [`listing`]: pages of keys, both versions of the request
-//! - [`token`]: where a listing goes on
-//! - [`url_encoding`]: keys that XML cannot carry
-//! - [`nothing`]: configurations that take away what no bucket has
-//! - [`removal`]: the end of a bucket
-//! - [`tagging`]: tags of a bucket
-//! - [`unconfigured`]: what no bucket has, and can be asked for
-//! - [`website`]: what it is as a website
-//! - [`versioning`]: whether versions are kept; [`versions`]: pages of them
+//! CreateBucket, HeadBucket, GetBucketLocation and ListBuckets. The submodules implement listings, DeleteBucket and one
+//! bucket configuration each.
 
 pub mod continuation_token;
 pub mod cors;
@@ -55,20 +42,18 @@ use crate::protocol::grants;
 use crate::protocol::names::{self, DEFAULT_REGION};
 use crate::protocol::tags::{self, BUCKET_TAGS_MAX};
 
-/// The most buckets in one answer: what S3 allows.
+/// The S3 limit for `max-buckets`.
 const BUCKETS_MAX: usize = 10_000;
 
-/// How many buckets are looked at at a time.
+/// How many bucket rows are read at a time.
 const BUCKETS_PAGE: usize = 1000;
 
 impl Context {
-    /// Who owns a bucket, as it is shown.
     pub fn owner_of(&self, row: &BucketRow) -> Owner {
         grants::owner_to_s3(&owner_of(row, &self.owner), &self.owner)
     }
 }
 
-/// Makes a bucket.
 pub async fn create(
     context: &Context,
     input: CreateBucketInput,
@@ -102,7 +87,7 @@ pub async fn create(
         )
         .into());
     }
-    // What is asked for beside the bucket is not there where the bucket was there before.
+    // If the bucket already exists, these settings are not applied, so such a request cannot be treated as a retry.
     let plain = lock.is_none() && acl.is_none() && ownership.is_none() && tags.is_empty();
     let access_key = identity.access_key().map(str::to_owned);
     let guard = Guard { decided_at, access_key, bucket: None, object: None };
@@ -113,8 +98,8 @@ pub async fn create(
         Outcome::Refused(Refusal::AuthorizationChanged) => return Err(s3_error!(InvalidAccessKeyId).into()),
         Outcome::Refused(Refusal::BucketExists { owner: taken }) => {
             let mine = taken == owner || (identity.is_root() && !is_user_id(&taken));
-            // Where AWS leaves the location of a bucket empty, one's own bucket may be made again: it is there, as it was.
-            // So a client that repeats a request whose answer was lost is not refused.
+            // In us-east-1, AWS lets an owner create an existing bucket again without changing it. This makes a retry
+            // after a lost response succeed.
             return match (mine, plain && context.region_name() == DEFAULT_REGION) {
                 (true, true) => Ok(made),
                 (true, false) => Err(s3_error!(BucketAlreadyOwnedByYou).into()),
@@ -122,7 +107,7 @@ pub async fn create(
             };
         }
         Outcome::Refused(refusal) => return Err(refusal.into()),
-        other => return Err(unexpected("a bucket", &other)),
+        other => return Err(unexpected("CreateBucket", &other)),
     };
     let tags = (!tags.is_empty()).then_some(BucketConfig::Tags(tags));
     for config in ownership.map(BucketConfig::Ownership).into_iter().chain(tags) {
@@ -135,13 +120,12 @@ pub async fn create(
     Ok(made)
 }
 
-/// A bucket as policies name it.
 fn arn(name: &BucketName) -> String {
     format!("arn:aws:s3:::{name}")
 }
 
 impl Context {
-    /// A gateway without a configured region stands in any; one with a region stands in no other.
+    /// Any location constraint is accepted unless a region is configured.
     fn check_location(&self, wanted: &str) -> Result<(), GatewayError> {
         match &self.region {
             Some(region) if !wanted.is_empty() && wanted != region => {
@@ -157,7 +141,6 @@ impl Context {
     }
 }
 
-/// Says that a bucket is there.
 pub fn head(context: &Context, decision: &Decision) -> HeadBucketOutput {
     HeadBucketOutput {
         access_point_alias: Some(false),
@@ -167,7 +150,6 @@ pub fn head(context: &Context, decision: &Decision) -> HeadBucketOutput {
     }
 }
 
-/// Says where a bucket is.
 pub fn location(context: &Context) -> GetBucketLocationOutput {
     let region = context.region_name();
     let named = (region != DEFAULT_REGION).then(|| BucketLocationConstraint::from(region.to_owned()));
@@ -176,7 +158,7 @@ pub fn location(context: &Context) -> GetBucketLocationOutput {
 
 type NamedBucket = (BucketName, BucketId, BucketRow);
 
-/// The buckets whose names begin with a prefix, in order, page by page so that a long list of others costs no memory.
+/// Finds the buckets with a name prefix, in order. Reads page by page to bound memory.
 fn named(
     view: &View,
     prefix: &str,
@@ -208,7 +190,7 @@ fn named(
     }
 }
 
-/// Lists somebody's buckets, by name; to root those of everybody.
+/// Lists the caller's buckets by name. Root sees all buckets.
 pub async fn list(
     context: &Context,
     input: ListBucketsInput,
@@ -220,13 +202,13 @@ pub async fn list(
         Some(most) => usize::try_from(most)
             .ok()
             .filter(|most| (1..=BUCKETS_MAX).contains(most))
-            .ok_or_else(|| s3_error!(InvalidArgument, "max-buckets must be 1 to {BUCKETS_MAX}."))?,
+            .ok_or_else(|| s3_error!(InvalidArgument, "max-buckets must be between 1 and {BUCKETS_MAX}."))?,
     };
     let after = input.continuation_token.as_deref().map(continuation_token::decode_bucket).transpose()?;
     let prefix = input.prefix.as_deref().unwrap_or_default();
     let view = context.client.read().await?;
     let seen = |row: &BucketRow| identity.is_root() || owner_of(row, &context.owner) == me;
-    // All buckets are where this gateway is.
+    // All buckets are in the gateway's region.
     let elsewhere = input.bucket_region.as_ref().is_some_and(|region| region != context.region_name());
     let mut rows = if elsewhere { Vec::new() } else { named(&view, prefix, after, most + 1, seen)? };
     let more = rows.len() > most;

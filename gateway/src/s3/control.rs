@@ -1,8 +1,7 @@
-//! Tags of buckets, as S3 Control has them: an interface of AWS's beside S3, with addresses of its own. Terraform reads and writes
-//! the tags of its buckets there and nowhere else.
+//! The bucket tagging operations of the S3 Control API, which is the only API that Terraform uses for bucket tags.
 //!
-//! s3s verifies such a request as a route of ours. What it asks for is done by requests to S3, so whoever may read and write the
-//! tags of a bucket may do so here, and nobody else.
+//! s3s verifies the signature through a custom route. Each operation is then executed as S3 subrequests, so it needs
+//! the same permissions as GetBucketTagging and PutBucketTagging.
 //!
 //! ```text
 //! /v20180820/tags/arn:aws:s3:::BUCKET   GET     ListTagsForResource -> GetBucketTagging
@@ -28,24 +27,24 @@ use crate::http::headers::CLIENT_HEADERS;
 use crate::http::{query_string, url_encoding};
 use crate::protocol::{error_document, names, response};
 
-/// What stands before the name of whatever has tags.
+/// The path prefix before the resource ARN.
 const TAGS: &str = "/v20180820/tags/";
 
-/// What its documents are of.
+/// The XML namespace of S3 Control.
 const NAMESPACE: &str = "http://awss3control.amazonaws.com/doc/2018-08-20/";
 
-/// The header that all requests to S3 Control have, and none to S3.
+/// Present in every S3 Control request and in no S3 request.
 const ACCOUNT: &str = "x-amz-account-id";
 
-/// The longest document: more than fifty tags take, however they are written.
+/// Enough for 50 tags with any escaping.
 const DOCUMENT_BYTES_MAX: usize = 256 * 1024;
 
-/// Whether a request is for S3 Control. Its host may begin with an account, which looks like a bucket.
+/// Whether a request is for S3 Control. The host is ignored, because its account id label looks like a bucket name.
 pub fn is_match(uri: &Uri, headers: &HeaderMap) -> bool {
     uri.path().starts_with(TAGS) && headers.contains_key(ACCOUNT)
 }
 
-/// Answers a request whose signature was verified, by way of an S3 that verifies none.
+/// Handles a request whose signature has been verified. `verified` serves the subrequests.
 pub async fn call(verified: &S3Service, request: S3Request<Body>) -> S3Response<Body> {
     match answered(verified, request).await {
         Ok(answer) => answer,
@@ -105,22 +104,22 @@ fn operation(method: &Method) -> S3Result<&'static str> {
     }
 }
 
-/// The bucket that an address names. Other things that have tags on AWS are not here.
+/// Extracts the bucket from the ARN in the path. Other resource types are not supported.
 fn bucket_name(uri: &Uri) -> S3Result<String> {
     let named = uri.path().strip_prefix(TAGS).and_then(url_encoding::decode).unwrap_or_default();
     let pieces: Vec<&str> = named.split(':').collect();
     match pieces[..] {
         ["arn", _, "s3", "", "", bucket] => Ok(names::bucket(bucket)?.as_str().to_owned()),
-        _ => Err(s3_error!(NotImplemented, "Tags of anything but buckets are not implemented.")),
+        _ => Err(s3_error!(NotImplemented, "Tagging is implemented only for buckets.")),
     }
 }
 
-/// The tags that a request brings.
+/// Reads the tags in the body of a TagResource request.
 async fn sent(mut body: Body, headers: &HeaderMap) -> S3Result<TagSet> {
     let document = body.store_all_limited(DOCUMENT_BYTES_MAX).await.map_err(|error| BodyError::classify(&*error))?;
     let mut promised = [0; 32];
     let said = headers.get("x-amz-content-sha256").map(HeaderValue::as_bytes).unwrap_or_default();
-    // Anything else is no digest: the signature says that it covers no body.
+    // A value that is not a digest means that the payload is unsigned.
     if hex::decode_to_slice(said, &mut promised).is_ok() && promised != Sha256::digest(&document)[..] {
         return Err(BodyError::Sha256.into());
     }
@@ -129,13 +128,13 @@ async fn sent(mut body: Body, headers: &HeaderMap) -> S3Result<TagSet> {
     tags.map_err(|_| s3_error!(MalformedXML))
 }
 
-/// The tags of a bucket, reached as its clients reach them.
+/// Reads and writes the tags of a bucket through S3 subrequests.
 struct BucketTags<'a> {
     verified: &'a S3Service,
     bucket: String,
-    /// As they were sent.
+    /// The headers of the original request.
     headers: &'a HeaderMap,
-    /// Who asks, and from where.
+    /// Carries the verified key and the peer address.
     extensions: Extensions,
 }
 
@@ -173,7 +172,7 @@ impl BucketTags<'_> {
             }
         }
         *request.extensions_mut() = self.extensions.clone();
-        // A body of its own, which nobody else can have changed.
+        // The subrequest has its own body, so it needs its own monitor.
         request.extensions_mut().insert(Arc::new(BodyMonitor::default()));
         let mut answer = response::call(self.verified, request).await;
         let said = answer.body_mut().store_all_limited(DOCUMENT_BYTES_MAX).await;
@@ -182,7 +181,7 @@ impl BucketTags<'_> {
     }
 }
 
-/// The error that an answer of S3 tells.
+/// Converts the error response of a subrequest back into an error.
 fn refusal(answer: &HttpResponse, said: &[u8]) -> S3Error {
     let (mut code, mut message) = (String::new(), String::new());
     let read = Deserializer::new(said).named_element("Error", |xml| {
@@ -231,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_buckets_have_tags_here() {
+    fn only_bucket_arns_are_supported() {
         let bucket = |resource: &str| {
             let uri: Uri = format!("{TAGS}{resource}").parse().unwrap();
             bucket_name(&uri).map_err(|error| error.code().as_str().to_owned())

@@ -1,18 +1,12 @@
-//! Multipart uploads: an object that comes in parts, in any order and side by side, and is there once it is completed.
+//! Multipart uploads, and AbortMultipartUpload.
 //!
 //! ```text
-//! create -> upload --part, part_copy--> parts, each content of its own
-//!                    |
-//!                    +-- complete -> the parts judged, a manifest of them filled, the version made: 200
-//!                    +-- abort    -> nobody finds it any more
+//! create -> upload_part, upload_part_copy -+-> complete: validate the parts, fill a manifest, create the version
+//!                                          +-> abort
 //! ```
 //!
-//! Parts take the same ways to the drives as objects ([`store`](cairn_objects::write)). What is known of an upload stands in
-//! rows; nothing is kept here between two requests, so any gateway may serve any of them.
-//!
-//! - [`create`], [`part`], [`part_copy`], [`complete`], [`abort()`]: the life of an upload
-//! - [`list`], [`list_parts`]: what is under way
-//! - [`checksum`]: which checksums go together, and what they become. Pure
+//! Parts are written in the same way as objects ([`cairn_objects::write`]). All state of an upload is in the metadata,
+//! so any gateway can serve any of its requests.
 
 pub mod checksum;
 pub mod complete;
@@ -35,7 +29,7 @@ use crate::authz::decision::Decision;
 use crate::protocol::error::GatewayError;
 use crate::protocol::grants;
 
-/// An upload that is under way, in one view of the rows.
+/// An upload in progress, and its row.
 #[derive(Debug)]
 struct Found {
     named: UploadRef,
@@ -46,7 +40,7 @@ fn no_such_upload() -> GatewayError {
     GatewayError::from(Refusal::NoSuchUpload)
 }
 
-/// The upload that a client names; what is no name of ours names none.
+/// Parses an upload id. A malformed id means NoSuchUpload.
 fn upload_id(sent: &str) -> Result<UploadId, GatewayError> {
     sent.parse().map(UploadId).map_err(|_| no_such_upload())
 }
@@ -64,7 +58,7 @@ fn find(decision: &Decision) -> Result<Found, GatewayError> {
     Ok(Found { named, row })
 }
 
-/// Who began an upload, of a bucket with this owner. What was written before there were users is the name of a key.
+/// The initiator of an upload. Rows written before users existed hold an access key instead of a user id.
 fn initiator(row: &UploadRow, owner: &Owner) -> Initiator {
     let id = row.initiator.clone();
     let display_name = match (is_user_id(&id), owner.id.as_ref() == Some(&id)) {
@@ -75,7 +69,7 @@ fn initiator(row: &UploadRow, owner: &Owner) -> Initiator {
     Initiator { id: Some(id), display_name }
 }
 
-/// Gives an upload up. What its parts hold goes a little later.
+/// Aborts an upload. Its parts are garbage-collected later.
 pub async fn abort(mut authorized: AuthorizedWrite) -> Result<AbortMultipartUploadOutput, GatewayError> {
     let abort = |decision: &Decision| {
         let UploadRef { bucket, key, upload } = find(decision)?.named;

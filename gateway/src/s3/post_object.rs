@@ -1,17 +1,15 @@
-//! Uploads from browsers: `POST` to a bucket with a form that carries the file.
+//! POST Object: browser uploads with a multipart form.
 //!
 //! ```text
-//! head of the form -+-> fields -> who signed its policy -> does the policy allow these fields --+
-//!  (at most 32 KiB) |                                                                           v
-//!                   +-> file, as it comes -------------------------------> PUT, behind the signatures, through all guards
+//! form -+-> fields (at most 32 KiB) -> verify the signature -> evaluate the policy --+
+//!       |                                                                            v
+//!       +-> file, streamed ----------------------------------------------------> PutObject
 //! ```
-//! A form says with its fields what other requests say with headers. So once its policy was verified and allows what is
-//! asked, it becomes the PUT that it stands for, and everything that is judged of a PUT is judged of it: which headers
-//! are built, who may write there, what an object may be. The file is never kept: it streams, however large it is. Only
-//! what stands before it is held, and that is bounded.
+//! Once its policy has been verified, the form is converted to the equivalent PUT, which passes the usual validation
+//! and authorization. Only the fields are buffered.
 //!
-//! How long the file is, nobody knows before its end: fields behind it are allowed and ignored, as in S3. The length of
-//! the request bounds it.
+//! The file's length is unknown until it ends, because more fields may follow it. They are ignored, as in S3. The
+//! request's length is an upper bound.
 
 mod success;
 
@@ -37,14 +35,13 @@ use crate::protocol::{response, tags};
 use crate::s3::object::raw_headers::NonAsciiHeaders;
 use crate::s3::object::request_body::UnknownLength;
 
-/// Fields that are headers of the same name.
+/// Fields that become headers of the same name.
 const HEADERS: &[&str] =
     &["cache-control", "content-disposition", "content-encoding", "content-language", "content-type", "expires"];
 
-/// Fields that say who asks, and are nothing to a PUT.
+/// Signature fields, which are not passed to the PUT.
 const OF_SIGNATURES: &[&str] = &["x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-signature"];
 
-/// Answers a form.
 pub async fn post(
     authenticator: &Authenticator,
     verified: &S3Service,
@@ -63,7 +60,7 @@ pub async fn post(
         }
         None => (None, 0..=PUT_BYTES_MAX),
     };
-    // Behind the file there is at least the end of the form.
+    // At least the closing delimiter follows the file.
     let bytes_max = declared.saturating_sub((form.consumed + boundary.len() + form::END_BYTES) as u64);
     if bytes_max < *range.start() {
         return Err(BodyError::TooSmall.into());
@@ -90,10 +87,10 @@ pub async fn post(
     Ok(success::respond(done, &form, &success::CreatedObject { bucket: &bucket, key: &key, location: &location }))
 }
 
-/// The bucket that the form is sent to: a form never names an object in its address.
+/// The target bucket. The URL of a form never includes a key.
 fn bucket_name(hosts: &Hosts, head: &request::Parts) -> S3Result<String> {
     if head.uri.query().is_some_and(|query| !query.is_empty()) {
-        return Err(s3_error!(NotImplemented, "A form takes no parameters in its address."));
+        return Err(s3_error!(NotImplemented, "POST Object does not support query parameters."));
     }
     let path = head.uri.path().trim_matches('/');
     match hosts.bucket_name(&head.headers, &head.uri) {
@@ -103,14 +100,14 @@ fn bucket_name(hosts: &Hosts, head: &request::Parts) -> S3Result<String> {
     }
 }
 
-/// Reads until the file begins. What came with that of the file is given back.
+/// Reads the fields. Also returns the bytes of the file that were read with them.
 async fn begin(body: &mut Body, boundary: &str) -> S3Result<(Form, Bytes)> {
     let (mut begun, mut parsed_bytes, mut ended) = (BytesMut::new(), 0, false);
     while !ended {
         let frame = body.frame().await.transpose().map_err(|error| BodyError::classify(&*error))?;
         ended = frame.is_none();
         let mut data = frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
-        // A frame may be longer than what is kept: the file may begin in it.
+        // A frame may exceed the limit on fields, because the file may begin in it.
         let kept = data.split_to(data.len().min(HEAD_BYTES_MAX - begun.len()));
         begun.extend_from_slice(&kept);
         // Each attempt parses from the start. Waiting until the input has doubled keeps the total linear for any size of frames.
@@ -144,7 +141,7 @@ fn key_of(form: &Form) -> S3Result<String> {
     })
 }
 
-/// Where the PUT goes.
+/// The URI of the PUT.
 fn target(uri: &Uri, key: &str) -> S3Result<Uri> {
     let path = format!("{}/{}", uri.path().trim_end_matches('/'), url_encoding::encode(key));
     path.parse().map_err(|_| s3_error!(KeyTooLongError))
@@ -169,10 +166,11 @@ fn headers(form: &Form, sent: &HeaderMap) -> S3Result<HeaderMap> {
             "success_action_status" | "success_action_redirect" | "policy" | "signature" => continue,
             name if HEADERS.contains(&name) => name,
             name if name.starts_with("x-amz-") && !OF_SIGNATURES.contains(&name) => name,
-            // A field that nobody knows says nothing about the object. What a signed form may not say, its policy refused.
+            // Unknown fields are ignored. For a signed form, the policy has already rejected fields that it does not
+            // allow.
             _ => continue,
         };
-        let header = HeaderName::try_from(header).map_err(|_| s3_error!(InvalidArgument, "{name} is no header."))?;
+        let header = HeaderName::try_from(header).map_err(|_| s3_error!(InvalidArgument, "{name} is not a valid header name."))?;
         headers.insert(header, header_value(name, value)?);
     }
     Ok(headers)
@@ -180,10 +178,10 @@ fn headers(form: &Form, sent: &HeaderMap) -> S3Result<HeaderMap> {
 
 fn header_value(name: &str, value: &str) -> S3Result<HeaderValue> {
     HeaderValue::from_bytes(value.as_bytes())
-        .map_err(|_| s3_error!(InvalidArgument, "The field {name} cannot be a header."))
+        .map_err(|_| s3_error!(InvalidArgument, "The field {name} is not a valid header value."))
 }
 
-/// The document of tags that a form carries, as the header that a PUT carries.
+/// Converts the `tagging` XML field to an `x-amz-tagging` value.
 fn tagging(document: &str) -> S3Result<String> {
     let malformed = |_| s3_error!(MalformedXML);
     let mut xml = Deserializer::new(document.as_bytes());

@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn master_keys_open_what_they_have_sealed_for_as_long_as_they_are_there() {
+    fn data_key_unwraps_only_with_its_master_key() {
         let both = data_keys(KEYS);
         for (mode, name) in [
             (EncryptionMode::Server, "new"),
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_customer_sealed_opens_for_that_customer_alone() {
+    fn data_key_unwraps_only_with_its_customer_key() {
         let keys = data_keys("");
         let WrappedDataKey { data, encryption, .. } = keys.generate(&EncryptionMode::Customer(customer(1))).unwrap();
         assert!(encryption.is_sound());

@@ -1,8 +1,7 @@
-//! Which pages a browser lets talk to a bucket: the question before a request, and what is said beside its answer.
+//! CORS: preflight requests, and the CORS headers of other responses.
 //!
-//! A browser asks (`OPTIONS`) without a signature, and nothing but the bucket's rules is told. The rules give no right to
-//! anything: the request itself is judged like any other, and afterwards the browser is told whether the page that made it
-//! may see the answer.
+//! A preflight (`OPTIONS`) is unsigned and reveals only the bucket's rules. The rules grant no access. The actual
+//! request is authorized as usual, and the headers only determine whether the browser exposes the response to the page.
 
 use cairn_iam::matching::{BULK_BYTES_PER_STEP, StepBudget};
 use cairn_metadata::query;
@@ -22,11 +21,11 @@ use crate::protocol::error::GatewayError;
 use crate::protocol::names;
 use crate::web::WebContext;
 
-/// What an answer depends on, for caches in between.
+/// The `Vary` header for caches.
 const VARIES: HeaderValue =
     HeaderValue::from_static("Origin, Access-Control-Request-Headers, Access-Control-Request-Method");
 
-/// A request that a page makes, or asks whether it may make.
+/// A cross-origin request, or the request that a preflight describes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CorsRequest {
     bucket: String,
@@ -37,7 +36,7 @@ pub struct CorsRequest {
 }
 
 impl CorsRequest {
-    /// What a request's head says of the page that made it; `None` where no page did.
+    /// Returns `None` if the request has no origin or no bucket.
     pub fn from_request(web: &WebContext, method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<Self> {
         let text = |name| headers.get(name).and_then(|value| HeaderValue::to_str(value).ok());
         let origin = text(ORIGIN).filter(|origin| !origin.is_empty())?.to_owned();
@@ -53,8 +52,8 @@ impl CorsRequest {
         Some(Self { bucket, origin, method, headers: names.collect() })
     }
 
-    /// The first rule that allows it, and the origin as the answer names it. Every requested header is compared with every pattern,
-    /// so that work has a step budget; once it is exhausted, no header is allowed.
+    /// The first matching rule, and the value for `Access-Control-Allow-Origin`. Every requested header is compared
+    /// with every pattern, so that work has a step budget; once it is exhausted, no header is allowed.
     fn allowed_by<'r>(&self, rules: &'r [CorsRule]) -> Option<(&'r CorsRule, &str)> {
         let mut steps = StepBudget::new(transfer::charge);
         rules.iter().find_map(|rule| {
@@ -80,7 +79,7 @@ impl CorsRequest {
     }
 }
 
-/// Whether a text fits a pattern with at most one star.
+/// Matches a pattern with at most one `*`.
 fn matches(pattern: &str, text: &str) -> bool {
     match pattern.split_once('*') {
         None => pattern == text,
@@ -88,7 +87,7 @@ fn matches(pattern: &str, text: &str) -> bool {
     }
 }
 
-/// Answers the question whether a request may be made.
+/// Handles a preflight request.
 pub async fn preflight(web: &WebContext, uri: &Uri, headers: &HeaderMap) -> S3Result<HttpResponse> {
     let bad = |message: &'static str| {
         let mut error = S3Error::with_message(S3ErrorCode::Custom("BadRequest".into()), message);
@@ -134,8 +133,7 @@ fn forbidden(message: &'static str) -> S3Error {
     error
 }
 
-/// Says beside an answer whether the page that asked may see it. Where the rules cannot be read nothing is said, so the
-/// browser keeps it to itself.
+/// Adds CORS headers to a response. If the rules cannot be read, none are added and the browser blocks the response.
 pub async fn annotate(web: &WebContext, asked: &CorsRequest, answer: &mut HttpResponse) {
     match asked.rules(web).await {
         Ok(rules) => {
@@ -145,7 +143,7 @@ pub async fn annotate(web: &WebContext, asked: &CorsRequest, answer: &mut HttpRe
             }
         }
         Err(GatewayError::Object(ObjectError::NoSuchBucket)) => {}
-        Err(fault) => tracing::debug!(%fault, "the cross-origin rules of a bucket cannot be read"),
+        Err(fault) => tracing::debug!(%fault, "cannot read the CORS rules of a bucket"),
     }
 }
 
@@ -164,7 +162,7 @@ fn say(rule: &CorsRule, origin: &str, headers: &mut HeaderMap) {
     headers.append(VARY, VARIES);
 }
 
-/// All texts were judged when the rule was put, but for the origin, which came as a header.
+/// The values are always valid: rules are validated when they are stored, and the origin came from a header.
 fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {
     if let Ok(value) = HeaderValue::try_from(value) {
         headers.insert(name, value);
@@ -186,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_stands_for_anything_once() {
+    fn wildcard_matches_any_substring() {
         for (pattern, text, fits) in [
             ("*", "", true),
             ("*", "http://x", true),
@@ -204,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_rule_that_fits_in_all_counts() {
+    fn first_fully_matching_rule_applies() {
         let rules = [
             rule(&["http://a", "*.example.org"], &["GET"], &[]),
             rule(&["*"], &["GET", "PUT"], &["X-Amz-*", "content-type"]),

@@ -1,12 +1,11 @@
-//! Buckets as websites, for browsers: `BUCKET.s3-website.DOMAIN`, where `BUCKET.DOMAIN` is the bucket itself.
+//! Serves buckets as static websites at `BUCKET.s3-website.DOMAIN`.
 //!
 //! ```text
-//! GET /docs/ -> elsewhere by a rule? -> GET of docs/index.html, as anybody -+-> 200: the page
-//!                                                                           +-> 404: a folder? elsewhere? the error page
+//! GET /docs/ -> redirect rule? -> anonymous GET of docs/index.html -+-> 200: the page
+//!                                                                   +-> error: folder redirect, redirect rule, or error page
 //! ```
 //!
-//! Every object that is shown is asked of S3 like by anybody without a signature, so lists and policies decide here as they do
-//! there, and a website shows nothing that is not public.
+//! Every object is fetched with an anonymous S3 request, so ACLs and policies apply and only public objects are served.
 
 use cairn_metadata::{Client, query};
 use cairn_objects::ObjectError;
@@ -26,19 +25,16 @@ use crate::protocol::{names, response};
 use crate::s3::bucket::website;
 use crate::web::WebContext;
 
-/// Headers that are passed on with the page that was asked for: what a browser has of it, and which part it wants. They say
-/// nothing of a page that is shown in its place.
+/// Conditional and range headers, which are forwarded for the requested page but not for an error page.
 const OF_PAGES: &[&str] =
     &["if-match", "if-modified-since", "if-none-match", "if-range", "if-unmodified-since", "range"];
 
-/// One request for a page.
 struct Asked<'r> {
     web: &'r WebContext,
     bucket: &'r str,
     head: &'r request::Parts,
 }
 
-/// Answers a request for a page of a bucket.
 pub async fn serve(web: &WebContext, bucket: &str, head: &request::Parts) -> HttpResponse {
     let asked = Asked { web, bucket, head };
     if !matches!(head.method, Method::GET | Method::HEAD) {
@@ -62,13 +58,13 @@ async fn configuration(client: &Client, bucket: &str) -> Result<Option<Website>,
     }
 }
 
-/// The key that a path names, as it is.
+/// Decodes a path into a key.
 fn key_of(path: &str) -> Option<String> {
     let key = path.trim_start_matches('/').replace('+', "%2B");
     url_encoding::decode(&key).map(std::borrow::Cow::into_owned)
 }
 
-/// The first rule that fits a key, and the status with which it failed, if it was asked for already.
+/// The first rule that matches a key. `failed` is the error status if the object has already been requested.
 fn routed<'w>(rules: &'w [RoutingRule], key: &str, failed: Option<StatusCode>) -> Option<&'w RoutingRule> {
     rules.iter().find(|rule| {
         rule.failed == failed.map(|status| status.as_u16())
@@ -76,7 +72,7 @@ fn routed<'w>(rules: &'w [RoutingRule], key: &str, failed: Option<StatusCode>) -
     })
 }
 
-/// The key that a rule makes of another.
+/// Applies a rule's key or prefix replacement.
 fn replaced(rule: &RoutingRule, key: &str) -> String {
     match (&rule.key_with, &rule.prefix_with) {
         (Some(with), _) => with.clone(),
@@ -109,7 +105,7 @@ impl Asked<'_> {
                 None => answer,
             };
         }
-        // Who may not list a bucket is not told that a key is missing.
+        // Without permission to list the bucket, a missing key yields 403.
         if matches!(status, StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) && !folder {
             let below = self.object(&format!("{key}/{index}"), &Method::HEAD, &[]).await;
             if below.status().is_success() {
@@ -139,7 +135,7 @@ impl Asked<'_> {
         self.failed(status, code)
     }
 
-    /// An object, as anybody would get it who sends these headers.
+    /// Fetches an object anonymously, forwarding the headers named in `sent`.
     async fn object(&self, key: &str, method: &Method, sent: &[&'static str]) -> HttpResponse {
         let target = format!("/{}/{}", self.bucket, url_encoding::encode(key));
         let mut request = Request::new(Body::empty());
@@ -180,7 +176,7 @@ impl Asked<'_> {
         self.failed(status, error.code().as_str())
     }
 
-    /// A page that says what went wrong. It names the bucket, and nothing that only its owner should know.
+    /// An HTML error page. It reveals only the status, the error code and the bucket name.
     fn failed(&self, status: StatusCode, code: &str) -> HttpResponse {
         let mut page = format!("<!DOCTYPE html>\n<html>\n<head><title>{status}</title></head>\n<body>\n").into_bytes();
         page.extend_from_slice(format!("<h1>{status}</h1>\n<ul>\n<li>Code: {code}</li>\n<li>BucketName: ").as_bytes());
@@ -210,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_look_at_the_key_before_and_at_the_failure_behind() {
+    fn routing_rules_match_prefix_and_error_code() {
         let rule = |prefix: Option<&str>, failed, with: &str| RoutingRule {
             prefix: prefix.map(str::to_owned),
             failed,

@@ -1,4 +1,4 @@
-//! For how long access keys are believed where the log says nothing any more.
+//! Expiry of cached access keys while the metadata log is unavailable.
 
 use std::time::Duration;
 
@@ -10,14 +10,14 @@ use cairn_iam::SecretCipher;
 use crate::support::{CLUSTER_SECRET, OTHER_KEY, Server};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_that_may_have_been_removed_is_not_believed_for_ever() {
+async fn cached_key_expires_while_log_is_unavailable() {
     let server = Server::start().await;
     let clock = ManualClock::at(WallTime(0));
     let keys = AccessKeyCache::new(server.metadata.clone(), SecretCipher::new(&CLUSTER_SECRET), clock.clone());
     assert!(keys.row(OTHER_KEY).await.unwrap().is_some());
     server.kept.end_log().await;
     clock.advance(KEY_CACHE_TTL - Duration::from_secs(1));
-    assert!(keys.row(OTHER_KEY).await.unwrap().is_some(), "an election takes a while");
+    assert!(keys.row(OTHER_KEY).await.unwrap().is_some(), "the cache outlasts an election");
     clock.advance(Duration::from_secs(1));
     let refused = keys.row(OTHER_KEY).await.unwrap_err();
     assert_eq!(refused.code().as_str(), "ServiceUnavailable", "{refused}");

@@ -1,4 +1,4 @@
-//! Who may do what over HTTP: owners, users, the public; lists, policies, and what is kept from the public.
+//! Authorization: owners, users and anonymous clients; ACLs, bucket policies and Block Public Access.
 
 use cairn_core::ClusterId;
 use cairn_iam::user_id;
@@ -9,7 +9,7 @@ use crate::support::{OTHER_KEY, OTHER_SECRET, Server, md5};
 
 const EVERYONE: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 
-/// A server with a bucket of root's, and an object in it.
+/// Starts a server with a bucket and an object that belong to root.
 async fn server() -> Server {
     let server = Server::start().await;
     server.http.put("/bucket", "").await.ok();
@@ -17,7 +17,7 @@ async fn server() -> Server {
     server
 }
 
-/// As somebody who is not root.
+/// Signs a request as a non-root user.
 fn other(ask: Ask<'_>) -> Ask<'_> {
     ask.signer(Signer::new(OTHER_KEY, OTHER_SECRET))
 }
@@ -46,14 +46,14 @@ fn policy(effect: &str, principal: &str, action: &str, resource: &str, condition
 }
 
 #[tokio::test]
-async fn what_is_private_is_for_its_owner_and_root() {
+async fn private_bucket_is_accessible_only_to_owner_and_root() {
     let server = server().await;
     let http = &server.http;
     let region = as_nobody(http, "HEAD", "/bucket").await;
     assert_eq!(
         (region.status.as_u16(), region.header("x-amz-bucket-region")),
         (403, "us-east-1"),
-        "that is told to all"
+        "the region is public"
     );
     for (method, target) in [
         ("GET", "/bucket"),
@@ -78,13 +78,13 @@ async fn what_is_private_is_for_its_owner_and_root() {
     }
     as_nobody(http, "GET", "/").await.refused(403, "AccessDenied");
     as_nobody(http, "PUT", "/mine").await.refused(403, "AccessDenied");
-    as_nobody(http, "GET", "/nobody/k").await.refused(404, "NoSuchBucket");
-    // A copy reads what it copies.
+    as_nobody(http, "GET", "/missing/k").await.refused(404, "NoSuchBucket");
+    // A copy needs read access to its source.
     as_other(http, "PUT", "/mine").await.ok();
     let copy = || http.ask("PUT", "/mine/copy").header("x-amz-copy-source", "/bucket/k");
     other(copy()).send().await.refused(403, "AccessDenied");
     copy().send().await.ok();
-    // Everybody sees their own buckets, and root all of them.
+    // Users see their own buckets, and root sees all.
     assert_eq!(as_other(http, "GET", "/").await.ok().all("Name"), ["mine"]);
     assert_eq!(http.get("/").await.ok().all("Name"), ["bucket", "mine"]);
     assert_eq!(as_other(http, "GET", "/").await.ok().xml("ID"), Some(other_id()));
@@ -95,7 +95,7 @@ async fn what_is_private_is_for_its_owner_and_root() {
 }
 
 #[tokio::test]
-async fn lists_let_in_whom_they_name() {
+async fn acls_grant_access() {
     let server = server().await;
     let http = &server.http;
     let canned = |target: &'static str, list: &'static str| http.ask("PUT", target).header("x-amz-acl", list);
@@ -107,7 +107,7 @@ async fn lists_let_in_whom_they_name() {
     canned("/bucket/k?acl=", "public-read").send().await.ok();
     assert_eq!(&*as_nobody(http, "GET", "/bucket/k").await.ok().body, b"text");
     let ranged = http.ask("GET", "/bucket/k").anonymous().header("range", "bytes=0-0,2-2");
-    assert_eq!(&*ranged.send().await.ok().body, b"text", "mended, and nobody's all the same");
+    assert_eq!(&*ranged.send().await.ok().body, b"text", "a normalized request stays anonymous");
     as_nobody(http, "GET", "/bucket/k?response-content-type=a").await.refused(400, "InvalidRequest");
     as_nobody(http, "GET", "/bucket/k?acl=").await.refused(403, "AccessDenied");
     canned("/bucket/k?acl=", "authenticated-read").send().await.ok();
@@ -115,7 +115,7 @@ async fn lists_let_in_whom_they_name() {
     as_other(http, "GET", "/bucket/k").await.ok();
     canned("/bucket/k?acl=", "private").send().await.ok();
     as_other(http, "GET", "/bucket/k").await.refused(403, "AccessDenied");
-    // Others write, and own what they wrote; the owner of the bucket may delete it.
+    // Other users own the objects that they write. The bucket owner may delete them.
     canned("/bucket?acl=", "public-read-write").send().await.ok();
     other(http.ask("PUT", "/bucket/theirs")).body("mine").send().await.ok();
     as_other(http, "GET", "/bucket/theirs").await.ok();
@@ -129,13 +129,13 @@ async fn lists_let_in_whom_they_name() {
     assert_eq!(as_nobody(http, "DELETE", "/bucket/given").await.status, 204);
     canned("/bucket?acl=", "made-up").send().await.refused(400, "InvalidArgument");
     http.ask("PUT", "/bucket?acl=").send().await.refused(400, "MissingSecurityHeader");
-    let unknown = http.ask("PUT", "/bucket?acl=").header("x-amz-grant-read", "id=nobody");
+    let unknown = http.ask("PUT", "/bucket?acl=").header("x-amz-grant-read", "id=unknown");
     unknown.send().await.refused(400, "InvalidArgument");
     server.check();
 }
 
 #[tokio::test]
-async fn a_list_is_set_and_told_as_a_document() {
+async fn acl_document_round_trips() {
     let server = server().await;
     let http = &server.http;
     let owner = http.get("/").await.ok().xml("ID").unwrap();
@@ -157,13 +157,13 @@ async fn a_list_is_set_and_told_as_a_document() {
             (vec!["READ_ACP".to_owned()], vec![other_id(), owner.clone()])
         );
         as_other(http, "PUT", target).await.refused(403, "AccessDenied");
-        http.put(target, document("somebody", "READ")).await.refused(400, "InvalidArgument");
+        http.put(target, document("unknown", "READ")).await.refused(400, "InvalidArgument");
         http.put(target, document(&owner, "MADE_UP")).await.refused(400, "MalformedACLError");
         http.put(target, document(&other_id(), "WRITE_ACP")).await.ok();
         other(http.ask("PUT", target)).header("x-amz-acl", "private").send().await.ok();
         as_other(http, "GET", target).await.refused(403, "AccessDenied");
     }
-    http.get("/nobody?acl=").await.refused(404, "NoSuchBucket");
+    http.get("/missing?acl=").await.refused(404, "NoSuchBucket");
     http.get("/bucket/never?acl=").await.refused(404, "NoSuchKey");
 }
 
@@ -183,7 +183,7 @@ async fn policies_allow_and_deny() {
     as_nobody(http, "GET", "/mine/b/1").await.refused(403, "AccessDenied");
     as_nobody(http, "GET", "/mine/a/never").await.refused(403, "AccessDenied");
     as_nobody(http, "GET", "/mine").await.refused(403, "AccessDenied");
-    // A denial counts for the owner too, but nobody is locked out of the policy itself.
+    // A deny also applies to the owner, who can still change the policy.
     let denial = policy("Deny", "\"*\"", "s3:*", "*", "").replace("arn:aws:s3:::*", "*");
     put(other(http.ask("PUT", "/mine?policy=")), &denial).await.ok();
     as_other(http, "GET", "/mine/a/1").await.refused(403, "AccessDenied");
@@ -199,7 +199,7 @@ async fn policies_allow_and_deny() {
     http.ask("PUT", "/bucket/out").anonymous().body("x").send().await.refused(403, "AccessDenied");
     let tagged = http.ask("PUT", "/bucket/in/k").anonymous().header("x-amz-tagging", "a=1").body("x");
     tagged.send().await.refused(403, "AccessDenied");
-    // Of many that are to be deleted each is judged.
+    // DeleteObjects authorizes each key separately.
     let user = format!(r#"{{"AWS": "arn:aws:iam::1:user/{OTHER_KEY}"}}"#);
     put(http.ask("PUT", "/bucket?policy="), &policy("Allow", &user, "s3:DeleteObject", "bucket/in/*", "")).await.ok();
     let listed = "<Delete><Object><Key>in/k</Key></Object><Object><Key>k</Key></Object></Delete>";
@@ -213,7 +213,7 @@ async fn policies_allow_and_deny() {
 }
 
 #[tokio::test]
-async fn s3_control_asks_the_same_policies() {
+async fn s3_control_requests_obey_bucket_policy() {
     let server = server().await;
     let http = &server.http;
     let condition = r#", "Condition": {"StringLike": {"aws:UserAgent": "terraform/*"}}"#;
@@ -228,7 +228,7 @@ async fn s3_control_asks_the_same_policies() {
 }
 
 #[tokio::test]
-async fn whether_a_key_is_there_is_told_to_whoever_may_list_it() {
+async fn missing_key_is_revealed_only_with_list_permission() {
     let server = server().await;
     let http = &server.http;
     let condition = r#", "Condition": {"StringLike": {"s3:prefix": "public/*"}}"#;
@@ -247,7 +247,7 @@ async fn whether_a_key_is_there_is_told_to_whoever_may_list_it() {
 }
 
 #[tokio::test]
-async fn a_condition_of_a_write_is_for_whoever_may_read() {
+async fn conditional_write_requires_read_permission() {
     let server = server().await;
     let http = &server.http;
     let allow = |actions: &str| policy("Allow", "\"*\"", actions, "bucket/*", "");
@@ -274,7 +274,7 @@ async fn a_condition_of_a_write_is_for_whoever_may_read() {
 }
 
 #[tokio::test]
-async fn what_somebody_puts_into_the_bucket_of_another_is_shown_as_theirs() {
+async fn listings_show_object_owner() {
     let server = server().await;
     let http = &server.http;
     let owner = http.get("/").await.ok().xml("ID").unwrap();
@@ -290,13 +290,13 @@ async fn what_somebody_puts_into_the_bucket_of_another_is_shown_as_theirs() {
     }
     for target in ["/bucket?uploads=".to_owned(), format!("/bucket/theirs?uploadId={begun}")] {
         let page = http.get(&target).await.ok();
-        assert_eq!(page.all("ID"), [other_id(), other_id()], "{target}: who began it and who will own it");
+        assert_eq!(page.all("ID"), [other_id(), other_id()], "{target}: initiator and owner");
         assert_eq!(page.all("DisplayName"), vec![format!("user-{}", &other_id()[..8]); 2]);
     }
 }
 
 #[tokio::test]
-async fn the_public_is_kept_out() {
+async fn public_access_block_overrides_acls_and_policies() {
     let server = server().await;
     let http = &server.http;
     http.get("/bucket?publicAccessBlock=").await.refused(404, "NoSuchPublicAccessBlockConfiguration");
@@ -324,7 +324,7 @@ async fn the_public_is_kept_out() {
 }
 
 #[tokio::test]
-async fn where_the_owner_owns_all_lists_count_for_nothing() {
+async fn bucket_owner_enforced_disables_acls() {
     let server = server().await;
     let http = &server.http;
     http.get("/bucket?ownershipControls=").await.refused(404, "OwnershipControlsNotFoundError");
@@ -338,7 +338,7 @@ async fn where_the_owner_owns_all_lists_count_for_nothing() {
     as_nobody(http, "GET", "/bucket/k").await.refused(403, "AccessDenied");
     let refused = http.ask("PUT", "/bucket/k?acl=").header("x-amz-acl", "public-read").send().await;
     refused.refused(400, "AccessControlListNotSupported");
-    // Only what is so anyway may be said of an object, and nothing may be set.
+    // A new object may only specify the default ACL, and no ACL can be changed.
     let owner = http.get("/").await.ok().xml("ID").unwrap();
     for (name, value, taken) in [
         ("x-amz-acl", "bucket-owner-full-control", true),
@@ -372,7 +372,7 @@ async fn where_the_owner_owns_all_lists_count_for_nothing() {
 }
 
 #[tokio::test]
-async fn users_are_made_and_removed_by_root() {
+async fn only_root_manages_users() {
     let server = server().await;
     let http = &server.http;
     let made = http.ask("POST", "/.cairn/v1/users").send().await.ok();

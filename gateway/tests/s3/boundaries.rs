@@ -1,4 +1,4 @@
-//! Any object of a size near one at which something changes, any range of it, without any two drives: the bytes are equal.
+//! Property test: any range of an object near a size boundary is readable with any two drives lost.
 
 use cairn_core::units::{KIB, MIB};
 use cairn_erasure::testing::{DriveFault, bytes_of};
@@ -10,11 +10,11 @@ use crate::support::Server;
 
 const EXTENT: u64 = MIB;
 
-/// A unit of the code, a small block and a row of them, what stands in the metadata, a row of large blocks, a step of a read, what is
-/// packed, two extents, and as many as need no manifest.
+/// Sizes at which behavior changes: the coding unit, a small block and a row of them, the inline limit, a row of large
+/// blocks, a read step, the packing limit, two extents, and the most extents without a manifest.
 const BOUNDARIES: &[u64] = &[0, 64, 4 * KIB, 16 * KIB, 64 * KIB, 256 * KIB, 512 * KIB, MIB, 2 * EXTENT, 8 * EXTENT];
 
-/// The table of contents shares a stripe's bytes, and moves its boundaries by some hundreds.
+/// The table of contents is part of a stripe, which shifts its boundaries by a few hundred bytes.
 fn near_a_boundary() -> impl Strategy<Value = u64> {
     (select(BOUNDARIES), prop_oneof![-1..=1i64, -300..=300i64]).prop_map(|(at, off)| at.saturating_add_signed(off))
 }
@@ -40,7 +40,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn any_range_of_any_object_comes_back_without_any_two_drives(
+    fn any_range_is_readable_with_two_drives_lost(
         size in near_a_boundary(),
         ranges in prop::collection::vec((near_a_boundary(), prop_oneof![near_a_boundary(), any::<u64>()]), 6),
         lost in subsequence(vec![1, 2, 3, 4, 5, 6], 0..=2),

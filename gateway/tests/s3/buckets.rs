@@ -13,7 +13,7 @@ async fn filled(keys: &[&str]) -> Server {
 }
 
 #[tokio::test]
-async fn buckets_come_and_go() {
+async fn create_list_and_delete_buckets() {
     let server = Server::start().await;
     let http = &server.http;
     assert_eq!(http.put("/first", "").await.ok().header("location"), "/first");
@@ -90,13 +90,13 @@ async fn listings_page_through_keys_and_common_prefixes() {
     assert_eq!((none.all("Key").len(), none.xml("IsTruncated").as_deref()), (0, Some("false")));
     http.get("/bucket?list-type=2&max-keys=-1").await.refused(400, "InvalidArgument");
     let empty = http.get("/bucket?continuation-token=&list-type=2").await.ok();
-    assert_eq!(empty.all("Key").len(), 8, "an empty token is none");
+    assert_eq!(empty.all("Key").len(), 8, "an empty token is ignored");
     http.get("/bucket?continuation-token=x&list-type=2").await.refused(400, "InvalidArgument");
-    http.get("/nobody?list-type=2").await.refused(404, "NoSuchBucket");
+    http.get("/missing?list-type=2").await.refused(404, "NoSuchBucket");
 }
 
 #[tokio::test]
-async fn listings_encode_what_xml_cannot_carry() {
+async fn listings_url_encode_keys() {
     let server = filled(&["a b+c", "x/\u{1}y", "z&<>"]).await;
     let listed = server.http.get("/bucket?delimiter=%2F&encoding-type=url&list-type=2").await.ok();
     assert_eq!(listed.all("Key"), ["a%20b%2Bc", "z%26%3C%3E"]);
@@ -107,7 +107,7 @@ async fn listings_encode_what_xml_cannot_carry() {
 }
 
 #[tokio::test]
-async fn many_are_deleted_at_once() {
+async fn delete_objects_deletes_in_bulk() {
     let server = filled(&["a", "b", "c"]).await;
     let list = |keys: &[&str], quiet: bool| {
         let objects: String = keys.iter().map(|key| format!("<Object><Key>{key}</Key></Object>")).collect();
@@ -126,7 +126,7 @@ async fn many_are_deleted_at_once() {
     wrong.send().await.refused(400, "BadDigest");
     let wrong = server.http.ask("POST", "/bucket?delete=").payload(&crate::support::signer::hash(b"else")).body(body);
     wrong.send().await.refused(400, "XAmzContentSHA256Mismatch");
-    assert_eq!(server.http.get("/bucket?list-type=2").await.ok().all("Key"), ["c"], "what was refused deleted nothing");
+    assert_eq!(server.http.get("/bucket?list-type=2").await.ok().all("Key"), ["c"], "rejected requests deleted nothing");
     let partly = ask(list(&["c", &"k".repeat(1025)], false)).send().await.ok();
     assert_eq!((partly.all("Code"), partly.all("Deleted").len()), (vec!["KeyTooLongError".to_owned()], 1));
     let keys: Vec<String> = (0..1000).map(|number| format!("{number:0>1000}")).collect();
@@ -139,7 +139,7 @@ async fn many_are_deleted_at_once() {
 }
 
 #[tokio::test]
-async fn a_bucket_goes_with_the_uploads_that_nobody_finished() {
+async fn delete_bucket_aborts_incomplete_uploads() {
     let server = filled(&["k"]).await;
     let http = &server.http;
     let begin = async |count: usize| {
@@ -163,7 +163,7 @@ async fn a_bucket_goes_with_the_uploads_that_nobody_finished() {
     };
     begin(600).await;
     http.delete("/bucket").await.refused(409, "BucketNotEmpty");
-    assert_eq!(server.count(cairn_state_machine::Table::Upload), 600, "a bucket that stays keeps its uploads");
+    assert_eq!(server.count(cairn_state_machine::Table::Upload), 600, "a failed DeleteBucket keeps the uploads");
     http.delete("/bucket/k").await.ok();
     http.delete("/bucket").await.ok();
     assert_eq!(server.count(cairn_state_machine::Table::Upload), 0);

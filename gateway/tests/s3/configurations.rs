@@ -1,17 +1,17 @@
-//! What a bucket cannot have over HTTP: clients hear that it has none, and nothing is configured in silence.
+//! Unsupported bucket configurations: reads report them as absent, and attempts to enable them fail.
 
 use crate::support::Server;
 
 #[tokio::test]
-async fn what_cannot_be_configured_is_not_there() {
+async fn unsupported_configurations_read_as_absent() {
     let server = Server::start().await;
     let http = &server.http;
     http.put("/bucket", "").await.ok();
     http.put("/bucket/k", "text").await.ok();
     http.get("/bucket?replication=").await.refused(404, "ReplicationConfigurationNotFoundError");
     assert_eq!(http.delete("/bucket?replication=").await.status, 204);
-    http.get("/nobody?replication=").await.refused(404, "NoSuchBucket");
-    http.delete("/nobody?replication=").await.refused(404, "NoSuchBucket");
+    http.get("/missing?replication=").await.refused(404, "NoSuchBucket");
+    http.delete("/missing?replication=").await.refused(404, "NoSuchBucket");
     http.put("/bucket?replication=", "<Wish/>").await.refused(501, "NotImplemented");
     http.get("/bucket?object-lock=").await.refused(404, "ObjectLockConfigurationNotFoundError");
     http.get("/bucket/k?retention=").await.refused(400, "InvalidRequest");
@@ -25,7 +25,7 @@ async fn what_cannot_be_configured_is_not_there() {
         assert_eq!((answer.xml("IsTruncated").as_deref(), answer.all("Id").len()), (Some("false"), 0), "{answer:?}");
         http.get(&format!("/bucket?{what}=&id=x")).await.refused(404, "NoSuchConfiguration");
         http.delete(&format!("/bucket?{what}=&id=x")).await.refused(404, "NoSuchConfiguration");
-        http.get(&format!("/nobody?{what}=")).await.refused(404, "NoSuchBucket");
+        http.get(&format!("/missing?{what}=")).await.refused(404, "NoSuchBucket");
         http.put(&format!("/bucket?{what}=&id=x"), "<Wish/>").await.refused(501, "NotImplemented");
     }
     assert_eq!(http.get("/bucket?requestPayment=").await.ok().xml("Payer").as_deref(), Some("BucketOwner"));
@@ -40,7 +40,7 @@ async fn what_cannot_be_configured_is_not_there() {
 }
 
 #[tokio::test]
-async fn nothing_can_be_configured_and_something_cannot() {
+async fn unsupported_configurations_accept_only_disabled_state() {
     let server = Server::start().await;
     let http = &server.http;
     http.put("/bucket", "").await.ok();
@@ -60,7 +60,7 @@ async fn nothing_can_be_configured_and_something_cannot() {
     ] {
         let document = |content: &str| format!("<{element}>{content}</{element}>");
         http.put(&format!("/bucket?{what}="), document(nothing)).await.ok();
-        http.put(&format!("/nobody?{what}="), document(nothing)).await.refused(404, "NoSuchBucket");
+        http.put(&format!("/missing?{what}="), document(nothing)).await.refused(404, "NoSuchBucket");
         http.put(&format!("/bucket?{what}="), document(&something)).await.refused(501, "NotImplemented");
         http.put(&format!("/bucket?{what}="), "<Wish/>").await.refused(400, "MalformedXML");
     }

@@ -1,4 +1,4 @@
-//! Copies over HTTP: nothing moves, and yet the copy is an object of its own.
+//! CopyObject: a copy shares the extents of its source but is an independent object.
 
 use crate::support::Server;
 use crate::support::client::{Answer, Ask, Http};
@@ -29,13 +29,13 @@ fn has(answer: &Answer, header: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_size_is_copied_without_a_byte_moving() {
+async fn copy_shares_extents_at_every_size() {
     let config = GatewayConfig { extent_bytes_max: MIB, memory_bytes_max: 64 * MIB, ..GatewayConfig::default() };
     let server = Server::with(6, config).await;
     let http = &server.http;
     http.put("/bucket", "").await.ok();
     http.put("/other", "").await.ok();
-    // Nothing, many to a stripe, a few extents of its own, a manifest.
+    // Empty, packed, a few extents, and a manifest.
     for size in [0, 100, 64 * KIB, 5 * MIB + 7, 40 * MIB + 1] {
         let body = bytes_of(size, size as usize);
         let put = http.put("/bucket/source", body.clone()).await.ok();
@@ -51,7 +51,7 @@ async fn every_size_is_copied_without_a_byte_moving() {
         http.delete("/bucket/source").await.ok();
         for target in ["/bucket/copy", "/other/copy"] {
             let got = http.get(target).await.ok();
-            assert!(got.body == body, "{size}: the copy stays when its source goes");
+            assert!(got.body == body, "{size}: the copy outlives its source");
             assert_eq!(got.header("etag"), put.header("etag"));
             http.delete(target).await.ok();
         }
@@ -60,7 +60,7 @@ async fn every_size_is_copied_without_a_byte_moving() {
 }
 
 #[tokio::test]
-async fn directives_say_what_is_copied() {
+async fn directives_select_metadata_and_tags() {
     let server = server().await;
     let http = &server.http;
     let put = http.ask("PUT", "/bucket/source").body("text");
@@ -68,7 +68,7 @@ async fn directives_say_what_is_copied() {
     put.header("x-amz-meta-colour", "green").header("x-amz-tagging", "a=1&b=2").send().await.ok();
     let tags = async |key: &str| http.get(&format!("/{key}?tagging=")).await.ok().all("Key");
 
-    // Without a directive everything comes along, whatever else is said.
+    // Without a directive, the source's metadata and tags are copied and the request's are ignored.
     let all = copy(http, "/bucket/source", "/other/all").header("content-type", "image/png");
     all.header("x-amz-meta-shape", "round").header("x-amz-tagging", "c=3").send().await.ok();
     let got = http.get("/other/all").await.ok();
@@ -100,20 +100,20 @@ async fn directives_say_what_is_copied() {
     assert_eq!(
         http.get("/other/class").await.ok().header("x-amz-storage-class"),
         "STANDARD_IA",
-        "no profile's, and kept"
+        "a class without a profile is stored as given"
     );
     assert_eq!(http.get("/other?prefix=class").await.ok().all("StorageClass"), ["STANDARD_IA"]);
     copy(http, "/other/class", "/other/unnamed").send().await.ok();
     assert!(
         !has(&http.get("/other/unnamed").await.ok(), "x-amz-storage-class"),
-        "a copy has the class that it is given"
+        "a copy does not inherit the storage class"
     );
     class("GLACIER").send().await.refused(400, "InvalidStorageClass");
     server.check();
 }
 
 #[tokio::test]
-async fn a_copy_onto_itself_must_change_something() {
+async fn self_copy_must_change_something() {
     let server = server().await;
     let http = &server.http;
     http.put("/bucket/k", "text").await.ok();
@@ -131,12 +131,12 @@ async fn a_copy_onto_itself_must_change_something() {
     let restored = copy(http, &format!("/bucket/k?versionId={old}"), "/bucket/k").send().await.ok();
     assert_eq!(restored.header("x-amz-copy-source-version-id"), old);
     assert_ne!(restored.header("x-amz-version-id"), old);
-    assert_eq!(&*http.get("/bucket/k").await.ok().body, b"old", "an older version is the newest again");
+    assert_eq!(&*http.get("/bucket/k").await.ok().body, b"old", "the older version is restored");
     server.check();
 }
 
 #[tokio::test]
-async fn any_version_is_copied_and_markers_are_not() {
+async fn versions_can_be_copied_but_delete_markers_cannot() {
     let server = server().await;
     let http = &server.http;
     http.put("/bucket/k", "null").await.ok();
@@ -162,7 +162,7 @@ async fn any_version_is_copied_and_markers_are_not() {
 }
 
 #[tokio::test]
-async fn a_source_is_named_in_every_way_that_clients_know() {
+async fn copy_source_accepts_all_client_encodings() {
     let server = server().await;
     let http = &server.http;
     for (path, source) in [
@@ -182,8 +182,8 @@ async fn a_source_is_named_in_every_way_that_clients_know() {
         copy(http, source, "/other/copy").send().await.ok();
         assert_eq!(&*http.get("/other/copy").await.ok().body, path.as_bytes(), "{source}");
     }
-    copy(http, "/nobody/k", "/other/k").send().await.refused(404, "NoSuchBucket");
-    copy(http, "/bucket/plain", "/nobody/k").send().await.refused(404, "NoSuchBucket");
+    copy(http, "/missing/k", "/other/k").send().await.refused(404, "NoSuchBucket");
+    copy(http, "/bucket/plain", "/missing/k").send().await.refused(404, "NoSuchBucket");
     copy(http, "/bucket/never", "/other/k").send().await.refused(404, "NoSuchKey");
     for malformed in ["bucket", "/", "/bucket/%zz%ff"] {
         let answer = copy(http, malformed, "/other/k").send().await;
@@ -191,7 +191,7 @@ async fn a_source_is_named_in_every_way_that_clients_know() {
     }
     let point = "arn:aws:s3:us-east-1:123456789012:accesspoint/point/object/k";
     copy(http, point, "/other/k").send().await.refused(501, "NotImplemented");
-    // A header that was added on the way is not signed.
+    // A header added after signing is rejected.
     let put = http.ask("PUT", "/other/copy").body("");
     let (request, _) = put.signed();
     let request = request.header("x-amz-copy-source", "/bucket/plain");
@@ -200,7 +200,7 @@ async fn a_source_is_named_in_every_way_that_clients_know() {
 }
 
 #[tokio::test]
-async fn conditions_of_source_and_target_are_kept_apart() {
+async fn source_and_destination_conditions_are_independent() {
     let server = server().await;
     let http = &server.http;
     let tag = http.put("/bucket/source", "text").await.ok().header("etag").to_owned();
@@ -236,7 +236,7 @@ async fn conditions_of_source_and_target_are_kept_apart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_checksum_of_another_kind_is_computed_from_the_bytes() {
+async fn copy_computes_checksum_of_new_algorithm() {
     let server = server().await;
     let http = &server.http;
     let body = bytes_of(1, (3 * MIB + 5) as usize);
@@ -259,7 +259,7 @@ async fn a_checksum_of_another_kind_is_computed_from_the_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_source_that_changes_meanwhile_is_copied_whole_or_not_at_all() {
+async fn copy_is_atomic_under_concurrent_overwrites() {
     let server = server().await;
     let http = server.http.clone();
     http.put("/bucket/source", "0".repeat(1000)).await.ok();
@@ -289,7 +289,7 @@ async fn a_source_that_changes_meanwhile_is_copied_whole_or_not_at_all() {
 }
 
 #[tokio::test]
-async fn a_copy_of_another_storage_class_is_coded_as_that_one_asks() {
+async fn copy_to_other_storage_class_is_reencoded() {
     let server = server().await;
     let http = &server.http;
     server.add_class("MIRRORS", "1+2").await;
@@ -312,9 +312,9 @@ async fn a_copy_of_another_storage_class_is_coded_as_that_one_asks() {
     server.check();
 }
 
-/// A copy that shared the bytes of a bucket which survives fewer losses would be the weakest object of its own.
+/// Sharing extents that have less parity would give the copy less redundancy than its bucket requires.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_is_as_safe_as_what_else_is_put_into_its_bucket() {
+async fn copy_gets_redundancy_of_destination_bucket() {
     let server = server().await;
     let http = &server.http;
     let thin = server.add_class("THIN", "5+1").await;
@@ -328,20 +328,20 @@ async fn a_copy_is_as_safe_as_what_else_is_put_into_its_bucket() {
         let (standard, before) = stripes();
         http.put(&in_bucket, body.clone()).await.ok();
         let (same, written) = stripes();
-        assert!(same == standard && written > before, "{name}: the source survives one loss");
+        assert!(same == standard && written > before, "{name}: the source tolerates one lost drive");
 
         copy(http, &in_bucket, &in_other).send().await.ok();
         let (safe, thin_ones) = stripes();
-        assert!(safe > standard && thin_ones == written, "{name}: its copy survives two");
+        assert!(safe > standard && thin_ones == written, "{name}: the copy tolerates two");
         let got = http.get(&in_other).await.ok();
         assert!(got.body == body && !has(&got, "x-amz-storage-class"));
 
-        // Where the bucket asks for what is there, nothing is written.
+        // If the extents already match the bucket's profile, nothing is written.
         copy(http, &in_bucket, &format!("{in_bucket}/copy")).send().await.ok();
         copy(http, &in_other, &format!("{in_other}/copy")).send().await.ok();
         assert_eq!(stripes(), (safe, thin_ones), "{name}");
 
-        // What was there before the bucket had its profile gets it with new metadata, and once only.
+        // A self-copy rewrites an object that predates the bucket's profile, but only once.
         let early = format!("{in_bucket}/early");
         let renewed = || copy(http, &early, &early).header("x-amz-metadata-directive", "REPLACE").send();
         renewed().await.ok();
@@ -355,7 +355,7 @@ async fn a_copy_is_as_safe_as_what_else_is_put_into_its_bucket() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_onto_itself_brings_no_older_bytes_back() {
+async fn self_copy_does_not_undo_concurrent_overwrite() {
     let server = server().await;
     let http = server.http.clone();
     server.add_class("MIRRORS", "1+2").await;
@@ -366,7 +366,7 @@ async fn a_copy_onto_itself_brings_no_older_bytes_back() {
             for round in 0..100 {
                 let body = format!("round {round}");
                 http.put("/bucket/k", body.clone()).await.ok();
-                // Who copies the object changes where it lies, and never what it is.
+                // A self-copy may move the data but must never change it.
                 for _ in 0..3 {
                     assert_eq!(http.get("/bucket/k").await.ok().body, body);
                 }
@@ -375,7 +375,7 @@ async fn a_copy_onto_itself_brings_no_older_bytes_back() {
     });
     let mut copied = 0;
     while !writer.is_finished() {
-        // Each PUT makes it STANDARD again, so each copy behind one is written anew.
+        // Each PUT resets the class to STANDARD, so the next copy is a rewrite.
         let answer = copy(&http, "/bucket/k", "/bucket/k").header("x-amz-storage-class", "MIRRORS").send().await;
         if answer.status != 503 {
             answer.ok();
@@ -388,7 +388,7 @@ async fn a_copy_onto_itself_brings_no_older_bytes_back() {
 }
 
 #[tokio::test]
-async fn clients_that_copy_annotations_find_none() {
+async fn object_annotations_are_empty() {
     let server = server().await;
     let http = &server.http;
     http.put("/bucket/k", "text").await.ok();

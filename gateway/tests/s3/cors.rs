@@ -1,4 +1,4 @@
-//! Pages in browsers: what they are told before a request, and beside its answer.
+//! CORS: configuration, preflight requests and response headers.
 
 use crate::support::client::{Answer, Http};
 use crate::support::{Server, md5};
@@ -29,7 +29,7 @@ fn said(answer: &Answer, name: &str) -> Option<String> {
 }
 
 #[tokio::test]
-async fn rules_are_put_told_and_taken_away() {
+async fn cors_configuration_round_trips() {
     let server = server().await;
     let http = &server.http;
     http.get("/bucket?cors=").await.refused(404, "NoSuchCORSConfiguration");
@@ -43,12 +43,12 @@ async fn rules_are_put_told_and_taken_away() {
     assert_eq!(http.delete("/bucket?cors=").await.status, 204);
     http.get("/bucket?cors=").await.refused(404, "NoSuchCORSConfiguration");
     assert_eq!(http.delete("/bucket?cors=").await.status, 204);
-    http.get("/nobody?cors=").await.refused(404, "NoSuchBucket");
+    http.get("/missing?cors=").await.refused(404, "NoSuchBucket");
     server.check();
 }
 
 #[tokio::test]
-async fn a_browser_is_told_what_it_may_do() {
+async fn preflight_follows_rules() {
     let server = server().await;
     let http = &server.http;
     let origin = ("origin", "https://a.example.org");
@@ -75,11 +75,11 @@ async fn a_browser_is_told_what_it_may_do() {
     ] {
         preflight(http, "/bucket/k", refused).await.refused(403, "AccessForbidden");
     }
-    preflight(http, "/nobody/k", &[origin, method("GET")]).await.refused(403, "AccessForbidden");
+    preflight(http, "/missing/k", &[origin, method("GET")]).await.refused(403, "AccessForbidden");
 }
 
 #[tokio::test]
-async fn a_browser_is_told_who_may_see_the_answer() {
+async fn responses_carry_cors_headers() {
     let server = server().await;
     let http = &server.http;
     put(http, RULES).await.ok();
@@ -90,7 +90,7 @@ async fn a_browser_is_told_who_may_see_the_answer() {
     assert!(said(&seen, "vary").unwrap().contains("Origin"));
     assert_eq!(said(&with("http://b").send().await.ok(), "access-control-allow-origin"), None);
     assert_eq!(said(&http.get("/bucket/k").await.ok(), "access-control-allow-origin"), None);
-    // The rules give no right to anything, and an answer that is an error may be seen, too.
+    // CORS rules grant no access, and they also apply to error responses.
     let denied = with("https://a.example.org").anonymous().send().await;
     denied.refused(403, "AccessDenied");
     assert_eq!(said(&denied, "access-control-allow-origin").as_deref(), Some("https://a.example.org"));

@@ -1,4 +1,4 @@
-//! Who waits for whom among small PUTs. Past the network and on a clock that stands still, so that every moment is known.
+//! Batching and linger of small PUTs. The tests bypass the network and pause the clock, so timing is deterministic.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use crate::support::Server;
 const CLIENTS: u32 = 40;
 const MS: Duration = Duration::from_millis(1);
 
-/// Raft waits for the clock's next step where two entries are written in the same microsecond.
+/// Raft waits for the next clock tick if two entries are written in the same microsecond.
 const COMMIT: Duration = MS;
 
-/// How long it took.
+/// Puts a small object and returns the latency.
 async fn put(server: &Server, key: u32) -> Duration {
     let body = Bytes::from(vec![key as u8; 4096]);
     let ask = server.http.ask("PUT", &format!("/bucket/{key}")).header("content-length", "4096").body(body.clone());
@@ -26,7 +26,7 @@ async fn put(server: &Server, key: u32) -> Duration {
     began.elapsed()
 }
 
-/// A server that has just answered a crowd, over whose stripe its drives took a while.
+/// Starts a server that has just completed a large batch on slow drives.
 async fn behind_a_crowd() -> Server {
     let server = Server::start().await;
     server.http.put("/bucket", "").await.ok();
@@ -41,7 +41,7 @@ async fn behind_a_crowd() -> Server {
 }
 
 #[tokio::test]
-async fn those_who_come_back_one_after_the_other_share_one_stripe() {
+async fn staggered_writers_share_one_stripe_after_large_batch() {
     let server = behind_a_crowd().await;
     let (stripes, here) = (server.count(Table::Stripe), server.count(Table::Here));
     let back = (0..CLIENTS).map(async |client| {
@@ -54,7 +54,7 @@ async fn those_who_come_back_one_after_the_other_share_one_stripe() {
 }
 
 #[tokio::test]
-async fn who_comes_back_alone_waits_a_moment_once() {
+async fn single_writer_lingers_only_once() {
     let server = behind_a_crowd().await;
     let first = put(&server, 0).await;
     assert!((16 * MS..=17 * MS + 3 * COMMIT).contains(&first), "{first:?}");
@@ -62,6 +62,6 @@ async fn who_comes_back_alone_waits_a_moment_once() {
     for key in 0..10 {
         prompt += u32::from(put(&server, key).await <= COMMIT);
     }
-    // The node's own entries come when they are due, and one may stand in the way.
+    // One of the node's periodic log entries may delay a PUT.
     assert!(prompt >= 8, "{prompt} of ten");
 }

@@ -1,4 +1,4 @@
-//! Server-side encryption over HTTP: who has the key reads what was written, and nobody else.
+//! Server-side encryption: SSE-S3, SSE-KMS and SSE-C.
 
 use std::ops::ControlFlow;
 
@@ -11,7 +11,7 @@ use cairn_state_machine::{RowSource, Table};
 use crate::support::Server;
 use crate::support::client::{Answer, Ask};
 
-/// What a request says of encryption.
+/// The encryption headers of a request.
 pub type Said = &'static [(&'static str, &'static str)];
 
 pub const PLAIN: Said = &[];
@@ -32,7 +32,7 @@ pub const BY_OTHER: Said = &[
 const KEYS: &str = "key-1 AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\n\
                     key-2 //////////////////////////////////////////8=\n";
 
-/// A server with two master keys, and extents of a MiB.
+/// Starts a server with two master keys and 1 MiB extents.
 pub async fn server() -> Server {
     let master_keys = MasterKeys::parse(KEYS).unwrap();
     let bounds = GatewayConfig { memory_bytes_max: 64 * MIB, extent_bytes_max: MIB, ..GatewayConfig::default() };
@@ -45,19 +45,19 @@ pub fn with(ask: Ask<'_>, said: Said) -> Ask<'_> {
     said.iter().fold(ask, |ask, (name, value)| ask.header(name, value))
 }
 
-/// What whoever reads something says again.
+/// The headers that a read must repeat: those of SSE-C, and no others.
 pub fn of_reader(said: Said) -> Said {
     if said.len() == BY_CUSTOMER.len() { said } else { PLAIN }
 }
 
-/// The same of the source of a copy.
+/// Adds those headers for the source of a copy.
 pub fn with_source(ask: Ask<'_>, said: Said) -> Ask<'_> {
     of_reader(said).iter().fold(ask, |ask, (name, value)| {
         ask.header(&name.replace("x-amz-server-side", "x-amz-copy-source-server-side"), value)
     })
 }
 
-/// Asserts that an answer says how something is encrypted, and never with which key of a customer's.
+/// Asserts that a response reports the encryption method, and never the customer key.
 #[track_caller]
 pub fn shown(answer: &Answer, said: Said) {
     let shown = answer.headers.keys().filter(|name| name.as_str().starts_with("x-amz-server-side-encryption"));
@@ -68,10 +68,10 @@ pub fn shown(answer: &Answer, said: Said) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn objects_of_every_size_and_any_range_of_them_come_back() {
+async fn encrypted_objects_and_ranges_round_trip() {
     let server = server().await;
     let http = &server.http;
-    // Nothing, in the log, in a stripe of its own, a few extents, a manifest.
+    // Empty, inline, one stripe, a few extents, and a manifest.
     for size in [0, 100, 100 * KIB, 5 * MIB + 7, 12 * MIB + 1] {
         let body = bytes_of(size, size as usize);
         for said in [BY_SERVER, BY_NAME, BY_CUSTOMER] {
@@ -97,7 +97,7 @@ async fn objects_of_every_size_and_any_range_of_them_come_back() {
 }
 
 #[tokio::test]
-async fn nothing_is_read_without_its_key() {
+async fn read_requires_matching_key() {
     let server = server().await;
     let http = &server.http;
     with(http.ask("PUT", "/bucket/theirs"), BY_CUSTOMER).body("secret").send().await.ok();
@@ -125,9 +125,9 @@ async fn nothing_is_read_without_its_key() {
 }
 
 #[tokio::test]
-async fn the_rows_have_neither_the_bytes_nor_the_key() {
+async fn metadata_contains_neither_plaintext_nor_key() {
     let server = server().await;
-    let text = "what nobody finds in the log";
+    let text = "plaintext that must not be in the log";
     for (key, said) in [("a", BY_SERVER), ("b", BY_NAME), ("c", BY_CUSTOMER), ("d", PLAIN)] {
         with(server.http.ask("PUT", &format!("/bucket/{key}")), said).body(text).send().await.ok();
     }
@@ -140,11 +140,11 @@ async fn the_rows_have_neither_the_bytes_nor_the_key() {
         ControlFlow::Continue(())
     });
     scanned.unwrap();
-    assert_eq!((texts, keys), (1, 0), "only what was put in plain lies in plain");
+    assert_eq!((texts, keys), (1, 0), "only the unencrypted object is stored as plaintext");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn copies_are_encrypted_as_they_ask() {
+async fn copy_uses_requested_encryption() {
     let server = server().await;
     let http = &server.http;
     let body = bytes_of(1, 2 * MIB as usize + 5);
@@ -154,7 +154,7 @@ async fn copies_are_encrypted_as_they_ask() {
             let stripes = server.count(Table::Stripe);
             let copy = http.ask("PUT", "/bucket/copy").header("x-amz-copy-source", "/bucket/source");
             let copied = with(with_source(copy, source), target).send().await.ok();
-            // What the server encrypts stays encrypted, unless another way is asked for.
+            // Server-managed encryption is inherited unless the request specifies another mode.
             let kept = target == PLAIN && source != PLAIN && source != BY_CUSTOMER;
             let is = if kept { source } else { target };
             shown(&copied, is);
@@ -166,7 +166,7 @@ async fn copies_are_encrypted_as_they_ask() {
             http.delete("/bucket/copy").await.ok();
         }
     }
-    // Onto itself, only the seal changes.
+    // A self-copy only rewraps the data key.
     with(http.ask("PUT", "/bucket/k"), BY_CUSTOMER).body("text").send().await.ok();
     let copy = http.ask("PUT", "/bucket/k").header("x-amz-copy-source", "/bucket/k");
     with(with_source(copy, BY_CUSTOMER), BY_OTHER).send().await.ok();
@@ -182,7 +182,7 @@ fn configuration(method: &str, key: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_bucket_says_it_for_whoever_says_nothing() {
+async fn bucket_default_encryption_applies_without_headers() {
     let server = server().await;
     let http = &server.http;
     let none = "ServerSideEncryptionConfigurationNotFoundError";
@@ -201,7 +201,7 @@ async fn a_bucket_says_it_for_whoever_says_nothing() {
             shown(&got, said);
             assert_eq!(got.body, "text");
         }
-        // Whoever says another way is heard.
+        // Request headers override the default.
         shown(&with(http.ask("PUT", "/bucket/theirs"), BY_CUSTOMER).body("x").send().await.ok(), BY_CUSTOMER);
     }
     shown(&http.get("/bucket/before").await.ok(), PLAIN);
@@ -209,7 +209,7 @@ async fn a_bucket_says_it_for_whoever_says_nothing() {
     http.get("/bucket?encryption=").await.refused(404, none);
     shown(&http.put("/bucket/k", "text").await.ok(), PLAIN);
     http.put("/bucket?encryption=", configuration("aws:kms:dsse", "")).await.refused(501, "NotImplemented");
-    http.put("/nobody?encryption=", configuration("AES256", "")).await.refused(404, "NoSuchBucket");
+    http.put("/missing?encryption=", configuration("AES256", "")).await.refused(404, "NoSuchBucket");
     let without = Server::start().await;
     without.http.put("/bucket", "").await.ok();
     without.http.put("/bucket?encryption=", configuration("AES256", "")).await.refused(501, "NotImplemented");

@@ -1,4 +1,4 @@
-//! Uploads by form, as browsers send them.
+//! POST Object: browser-based form uploads.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -15,7 +15,7 @@ async fn server() -> Server {
     server
 }
 
-/// A form with these fields, and a file behind them.
+/// Builds a form with these fields, then the file, then `suffix`.
 fn form(fields: &[(&str, &str)], name: &str, file: &[u8], behind: &str) -> Vec<u8> {
     let mut body = Vec::new();
     for (field, value) in fields {
@@ -38,7 +38,7 @@ fn policy(conditions: &str) -> String {
     BASE64.encode(format!("{{\"expiration\": \"2100-01-01T00:00:00Z\", \"conditions\": {conditions}}}"))
 }
 
-/// The fields, and those that sign them with version 2.
+/// Appends the SigV2 authentication fields.
 fn signed<'a>(fields: &[(&'a str, &'a str)], policy: &'a str, signature: &'a str) -> Vec<(&'a str, &'a str)> {
     [fields, &[("AWSAccessKeyId", ACCESS_KEY), ("Policy", policy), ("signature", signature)]].concat()
 }
@@ -48,7 +48,7 @@ const CONDITIONS: &str = r#"[{"bucket": "bucket"}, ["starts-with", "$key", "user
     ["content-length-range", 0, 3000000]]"#;
 
 #[tokio::test]
-async fn a_signed_form_makes_the_object_it_describes() {
+async fn signed_form_creates_object() {
     let server = server().await;
     let http = &server.http;
     let policy = policy(CONDITIONS);
@@ -83,7 +83,7 @@ async fn a_signed_form_makes_the_object_it_describes() {
 }
 
 #[tokio::test]
-async fn a_policy_is_judged_on_the_key_that_is_made() {
+async fn policy_applies_to_key_after_filename_substitution() {
     let server = server().await;
     let http = &server.http;
     let send = async |conditions: &str, key: &str, name: &str| {
@@ -104,10 +104,10 @@ async fn a_policy_is_judged_on_the_key_that_is_made() {
 }
 
 #[tokio::test]
-async fn a_form_that_asks_for_encryption_without_a_key_makes_nothing() {
+async fn form_encryption_without_key_is_rejected() {
     let server = server().await;
     let http = &server.http;
-    // Without master keys, and without the key that belongs to the algorithm.
+    // SSE-S3 without master keys, and SSE-C without the key.
     for (name, status, code) in [
         ("x-amz-server-side-encryption", 501, "NotImplemented"),
         ("x-amz-server-side-encryption-customer-algorithm", 400, "InvalidArgument"),
@@ -123,7 +123,7 @@ async fn a_form_that_asks_for_encryption_without_a_key_makes_nothing() {
 }
 
 #[tokio::test]
-async fn files_of_every_length_arrive_whole() {
+async fn files_of_every_length_round_trip() {
     let server = server().await;
     let http = &server.http;
     let policy = policy(r#"[{"bucket": "bucket"}, ["starts-with", "$key", ""]]"#);
@@ -138,14 +138,14 @@ async fn files_of_every_length_arrive_whole() {
         for behind in &behind {
             let body = form(&signed(&[("key", "k")], &policy, &signature), "f", &file, behind);
             assert_eq!(post(http, "/bucket", body).await.ok().status, 204, "{length}");
-            assert!(http.get("/bucket/k").await.ok().body == file, "{length} bytes and {} behind them", behind.len());
+            assert!(http.get("/bucket/k").await.ok().body == file, "{length} bytes with a suffix of {}", behind.len());
         }
     }
     server.check();
 }
 
 #[tokio::test]
-async fn what_a_form_says_may_go_beyond_ascii() {
+async fn form_fields_accept_non_ascii() {
     let server = server().await;
     let http = &server.http;
     let policy = policy(
@@ -162,7 +162,7 @@ async fn what_a_form_says_may_go_beyond_ascii() {
 }
 
 #[tokio::test]
-async fn version_4_signs_forms_too() {
+async fn form_accepts_sigv4() {
     let server = server().await;
     let http = &server.http;
     let credential = http.signer.credential();
@@ -189,7 +189,7 @@ async fn version_4_signs_forms_too() {
 }
 
 #[tokio::test]
-async fn what_nobody_signed_or_allowed_makes_nothing() {
+async fn unauthorized_or_malformed_form_creates_nothing() {
     let server = server().await;
     let http = &server.http;
     http.put("/other", "").await.ok();

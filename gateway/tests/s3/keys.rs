@@ -1,8 +1,8 @@
-//! Keys that other stores refuse, normalise or lose. A key is a string of bytes and nothing else.
+//! Unusual object keys that other stores reject, normalize or lose. Keys are opaque byte strings.
 
 use crate::support::Server;
 
-/// Every byte of a key as a percent sign and two digits, or as it is where a path may hold it.
+/// Percent-encodes a key for a URL path.
 fn encoded(key: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~/".contains(&byte);
     key.bytes().map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
@@ -76,7 +76,7 @@ async fn filled() -> Server {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_key_is_itself_and_no_other() {
+async fn unusual_keys_round_trip() {
     let server = filled().await;
     for key in keys() {
         let target = format!("/bucket/{}", encoded(&key));
@@ -98,7 +98,7 @@ async fn every_key_is_itself_and_no_other() {
     let decoded: Vec<_> = listed.iter().map(|key| urldecoded(key)).collect();
     let mut expected = keys();
     expected.sort();
-    assert_eq!(decoded, expected, "all of them, in the order of their bytes");
+    assert_eq!(decoded, expected, "all keys, in byte order");
     for key in keys() {
         assert_eq!(server.http.delete(&format!("/bucket/{}", encoded(&key))).await.status, 204, "{key:?}");
     }
@@ -122,7 +122,7 @@ fn urldecoded(text: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_listing_is_xml_that_cannot_be_read() {
+async fn listings_are_well_formed_xml() {
     let server = filled().await;
     for target in ["/bucket", "/bucket?list-type=2", "/bucket?versions", "/bucket?delimiter=%01", "/bucket?prefix=%01"]
     {
@@ -136,7 +136,7 @@ async fn no_listing_is_xml_that_cannot_be_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_carriage_return_survives_xml() {
+async fn carriage_return_is_escaped_in_xml() {
     let server = Server::start().await;
     server.http.put("/bucket", "").await.ok();
     server.http.put("/bucket/return%0Dkey", "x").await.ok();
@@ -145,7 +145,7 @@ async fn a_carriage_return_survives_xml() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_text_delimits() {
+async fn any_string_can_be_delimiter() {
     let server = Server::start().await;
     server.http.put("/bucket", "").await.ok();
     for key in ["x--1", "x--2", "y-1", "z\u{20ac}1"] {

@@ -1,4 +1,4 @@
-//! Lifecycle rules over HTTP: kept as they were sent, and said of what they mean.
+//! Lifecycle rules: their configuration, and the expiration headers that they produce.
 
 use crate::support::Server;
 
@@ -22,7 +22,7 @@ const UPLOADS: &str = "<Rule><ID>u</ID><Prefix></Prefix><Status>Enabled</Status>
                        <DaysAfterInitiation>2</DaysAfterInitiation></AbortIncompleteMultipartUpload></Rule>";
 
 #[tokio::test]
-async fn rules_are_put_told_and_taken_away() {
+async fn lifecycle_configuration_round_trips() {
     let server = server().await;
     let http = &server.http;
     let target = "/bucket?lifecycle=";
@@ -45,14 +45,14 @@ async fn rules_are_put_told_and_taken_away() {
     ] {
         http.put(target, rules(refused)).await.refused(status, code);
     }
-    assert_eq!(http.get(target).await.ok().all("ID").len(), 3, "what was refused changed nothing");
+    assert_eq!(http.get(target).await.ok().all("ID").len(), 3, "rejected requests changed nothing");
     http.delete(target).await.ok();
     http.get(target).await.refused(404, "NoSuchLifecycleConfiguration");
-    http.put("/nobody?lifecycle=", rules(LOGS)).await.refused(404, "NoSuchBucket");
+    http.put("/missing?lifecycle=", rules(LOGS)).await.refused(404, "NoSuchBucket");
 }
 
 #[tokio::test]
-async fn answers_say_when_an_object_goes_and_by_which_rule() {
+async fn responses_report_expiration_date_and_rule() {
     let server = server().await;
     let http = &server.http;
     http.put("/bucket/logs/before", "x").await.ok();

@@ -75,7 +75,7 @@ fn metric(server: &Server, prefix: &str) -> u64 {
 
 /// The number of requests that the gateway has begun to process.
 fn requests_seen(server: &Server) -> u64 {
-    metric(server, "requests_total") + metric(server, "requests_under_way")
+    metric(server, "requests_total") + metric(server, "requests_in_flight")
 }
 
 async fn until(what: &str, condition: impl Fn() -> bool) {
@@ -95,8 +95,8 @@ async fn within<T>(what: &str, event: impl Future<Output = T>) -> T {
 async fn well_behaved(http: &Http, bucket: &str) {
     for (name, length) in [("tiny", 100), ("medium", 300_000), ("big", 3 << 20)] {
         let (target, body) = (format!("/{bucket}/{name}"), bytes_of(3, length));
-        within("a PUT is answered", http.put(&target, body.clone())).await.ok();
-        assert!(within("a GET is answered", http.get(&target)).await.ok().body == body, "{target}");
+        within("a PUT completes", http.put(&target, body.clone())).await.ok();
+        assert!(within("a GET completes", http.get(&target)).await.ok().body == body, "{target}");
     }
     let target = format!("/{bucket}/multipart");
     let created = within("an upload is created", http.ask("POST", &format!("{target}?uploads")).send()).await.ok();
@@ -111,5 +111,5 @@ async fn well_behaved(http: &Http, bucket: &str) {
     }
     document += "</CompleteMultipartUpload>";
     within("the upload is completed", http.ask("POST", &upload).body(document).send()).await.ok();
-    assert!(within("a GET is answered", http.get(&target)).await.ok().body == parts.concat());
+    assert!(within("a GET completes", http.get(&target)).await.ok().body == parts.concat());
 }

@@ -1,4 +1,4 @@
-//! Invariant 12 over HTTP: what is locked stays, and says so.
+//! Object Lock: retention and legal holds (invariant 12).
 
 use crate::support::client::{Answer, Http};
 use crate::support::{Server, md5};
@@ -27,7 +27,7 @@ fn configuration(rule: &str) -> String {
 const ONE_DAY: &str = "<Rule><DefaultRetention><Mode>GOVERNANCE</Mode><Days>1</Days></DefaultRetention></Rule>";
 
 #[tokio::test]
-async fn a_locked_bucket_keeps_versions_and_says_what_holds() {
+async fn locked_bucket_enforces_versioning_and_default_retention() {
     let server = server().await;
     let http = &server.http;
     assert_eq!(http.get("/bucket?versioning=").await.ok().xml("Status").as_deref(), Some("Enabled"));
@@ -39,7 +39,7 @@ async fn a_locked_bucket_keeps_versions_and_says_what_holds() {
     http.put("/bucket/k", "text").await.ok();
     let head = http.ask("HEAD", "/bucket/k").send().await.ok();
     assert_eq!(head.header("x-amz-object-lock-mode"), "GOVERNANCE");
-    // Other buckets are not locked before they keep versions, and nobody is told that they are.
+    // An unversioned bucket cannot be locked, and every lock request on it fails.
     http.put("/other", "").await.ok();
     http.put("/other/k", "text").await.ok();
     http.get("/other?object-lock=").await.refused(404, "ObjectLockConfigurationNotFoundError");
@@ -58,7 +58,7 @@ async fn a_locked_bucket_keeps_versions_and_says_what_holds() {
 }
 
 #[tokio::test]
-async fn what_is_retained_goes_only_for_who_may_bypass_it() {
+async fn only_governance_retention_can_be_bypassed() {
     let server = server().await;
     let http = &server.http;
     let put_with = |mode: &'static str| {
@@ -76,7 +76,7 @@ async fn what_is_retained_goes_only_for_who_may_bypass_it() {
     delete(&complied).header(bypass, "true").send().await.refused(403, "AccessDenied");
     let told = http.get(&format!("/bucket/k?retention=&versionId={governed}")).await.ok();
     assert_eq!(told.xml("Mode").as_deref(), Some("GOVERNANCE"));
-    // Of many, those that are locked stay, each with its reason.
+    // DeleteObjects reports an error for each locked version.
     let listed = format!(
         "<Delete><Object><Key>k</Key><VersionId>{governed}</VersionId></Object><Object><Key>other</Key></Object></Delete>"
     );
@@ -96,7 +96,7 @@ async fn what_is_retained_goes_only_for_who_may_bypass_it() {
 }
 
 #[tokio::test]
-async fn a_hold_is_put_told_and_lifted() {
+async fn legal_hold_blocks_deletion_until_released() {
     let server = server().await;
     let http = &server.http;
     let hold = |status: &str| format!("<LegalHold><Status>{status}</Status></LegalHold>");

@@ -1,6 +1,6 @@
-//! The gateway over HTTP, as clients see it: a real server on a loopback port, a real metadata voter, drives in memory
-//! that fail on demand.
-#![allow(clippy::unwrap_used, reason = "a test stops where it is surprised")]
+//! S3 integration tests over HTTP: a real gateway on a loopback port, a real metadata voter, and in-memory drives with
+//! fault injection.
+#![allow(clippy::unwrap_used, reason = "tests panic on unexpected results")]
 
 mod access_keys;
 mod authority;

@@ -1,4 +1,4 @@
-//! Memory that is reserved before it is used: many at once get by with little, and each has to.
+//! Memory budgets: concurrent transfers work within a small budget, and none exceeds its share.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +20,11 @@ use http_body_util::{BodyExt, Full};
 
 use crate::support::Server;
 
-/// Each of them alone would take a third of the budget with its parity.
+/// With its parity, one such object would take a third of the budget.
 const OBJECT_BYTES: usize = 6 << 20;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_uploads_and_downloads_at_once_get_by_with_32_mib() {
+async fn concurrent_transfers_fit_in_32_mib() {
     let server = Server::with(6, GatewayConfig { memory_bytes_max: 32 * MIB, ..GatewayConfig::default() }).await;
     server.http.put("/bucket", "").await.ok();
     let bodies: Vec<Bytes> = (0..24).map(|seed| bytes_of(seed, OBJECT_BYTES)).collect();
@@ -41,9 +41,9 @@ async fn many_uploads_and_downloads_at_once_get_by_with_32_mib() {
     server.check();
 }
 
-/// Three extents, of which none can be written: two come all the same, and no third takes memory.
+/// The drives block all writes. Two of three extents are received, and the third takes no memory.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_next_extent_of_an_upload_arrives_while_one_is_written() {
+async fn next_extent_is_received_while_previous_is_written() {
     const DRIVES: u64 = 6;
     let server = Server::with(6, GatewayConfig { extent_bytes_max: MIB, ..GatewayConfig::default() }).await;
     server.http.put("/bucket", "").await.ok();
@@ -62,14 +62,14 @@ async fn the_next_extent_of_an_upload_arrives_while_one_is_written() {
         (waited, held)
     };
     let (put, (waited, held)) = tokio::join!(server.http.put("/bucket/k", body.clone()), looked);
-    waited.expect("the second extent comes before the first is written");
+    waited.expect("the second extent arrives before the first is written");
     assert_eq!(held, 12, "two extents, each on six drives");
     put.ok();
     assert!(server.http.get("/bucket/k").await.ok().body == body);
 }
 
 #[tokio::test]
-async fn what_is_read_before_its_turn_counts_for_whoever_reads() {
+async fn read_ahead_is_charged_to_reader() {
     const TOTAL: u64 = 32 * MIB;
     let server = Server::with(6, GatewayConfig { extent_bytes_max: 2 * MIB, ..GatewayConfig::default() }).await;
     server.http.put("/bucket", "").await.ok();
@@ -79,8 +79,8 @@ async fn what_is_read_before_its_turn_counts_for_whoever_reads() {
     let row = query::version(&view, bucket, &ObjectKey::new("k").unwrap(), VersionChoice::Newest).unwrap().unwrap();
     let content = row.object().unwrap().1.clone();
     let place = query::locate(&view, &content, 0..1, 1).unwrap().remove(0).place;
-    let LocatedPlace::Stripe { row, .. } = place else { panic!("it is too long to stand in its row") };
-    // Nobody has noticed yet: the read does when it comes to the second chunk, in the background.
+    let LocatedPlace::Stripe { row, .. } = place else { panic!("the object is too large to be inline") };
+    // The failure is still undetected. The background task finds it at the second chunk.
     server.fail([1, 2].map(|position: usize| row.positions[position].drive.0), DriveFault::Unavailable);
 
     let (budget, pool) = (MemoryBudget::new(TOTAL, Duration::from_secs(60)), CodingPool::inline());
@@ -92,25 +92,25 @@ async fn what_is_read_before_its_turn_counts_for_whoever_reads() {
         let mut read = reader.read(ReadSource { view, content, cipher: None }, 0..8 * MIB).await.unwrap();
         let steps = held();
         while held() == steps {
-            read.next().await.expect("it is noticed long before the end").unwrap();
+            read.next().await.expect("the failure is detected before the end").unwrap();
         }
         let left = TOTAL / 4 * 3 - held();
         assert!(budget.reserve(left).now_or_never().is_some());
-        assert!(budget.reserve(left + 1).now_or_never().is_none(), "no key has more than its share");
+        assert!(budget.reserve(left + 1).now_or_never().is_none(), "no key exceeds its share");
     };
     authorship::of_request(reading).await;
 }
 
-/// What a drive was given stays in memory until it answers, so it is given nothing more.
+/// Data sent to a hung drive stays in memory until it responds, so the drive gets no further writes.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drive_that_hangs_holds_up_one_upload_and_is_left_out_of_the_next() {
+async fn hung_drive_delays_one_upload_and_is_then_skipped() {
     let server = Server::start().await;
     server.http.put("/bucket", "").await.ok();
     server.fail([2], DriveFault::Holding);
     for (number, length) in [200_000, 2 << 20, 200_000].into_iter().enumerate() {
         let (target, body) = (format!("/bucket/{number}"), bytes_of(number as u64, length));
         let put = tokio::time::timeout(Duration::from_secs(50), server.http.put(&target, body.clone()));
-        put.await.expect("it goes on without that drive").ok();
+        put.await.expect("the upload completes without the hung drive").ok();
         assert!(server.http.get(&target).await.ok().body == body);
     }
     assert_eq!((server.drives.drive(DriveId(2)).held(), server.stripes_of("3+2")), (1, 3));
@@ -118,10 +118,10 @@ async fn a_drive_that_hangs_holds_up_one_upload_and_is_left_out_of_the_next() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_download_whose_client_vanishes_waits_for_no_drive() {
+async fn client_disconnect_cancels_pending_drive_reads() {
     let server = Server::start().await;
     server.http.put("/bucket", "").await.ok();
-    // More than sockets hold.
+    // Larger than the socket buffers.
     server.http.put("/bucket/k", bytes_of(1, 60 << 20)).await.ok();
     let (request, _) = server.http.ask("GET", "/bucket/k").signed();
     let answer = server.http.client.request(request.body(Full::default()).unwrap()).await.unwrap();
@@ -132,7 +132,7 @@ async fn a_download_whose_client_vanishes_waits_for_no_drive() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), until_asked(true)).await.expect("it is read on");
+    tokio::time::timeout(Duration::from_secs(30), until_asked(true)).await.expect("the read reaches the drives");
     client.abort();
-    tokio::time::timeout(Duration::from_secs(30), until_asked(false)).await.expect("the read ends with its client");
+    tokio::time::timeout(Duration::from_secs(30), until_asked(false)).await.expect("the read is cancelled with its client");
 }

@@ -16,14 +16,14 @@ use md5::{Digest, Md5};
 use crate::support::Server;
 use crate::support::client::{Answer, Ask, Http};
 
-/// The least that a part has which is not the last one.
+/// The minimum size of every part but the last.
 const PART: usize = 5 * MIB as usize;
 
 fn tag(bytes: &[u8]) -> String {
     format!("\"{}\"", hex::encode(Md5::digest(bytes)))
 }
 
-/// The tag of an object of these parts.
+/// The ETag of a multipart object with these parts.
 fn tag_of_parts<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> String {
     let digests: Vec<_> = parts.into_iter().map(Md5::digest).collect();
     format!("\"{}-{}\"", hex::encode(Md5::digest(digests.concat())), digests.len())
@@ -33,7 +33,7 @@ async fn server() -> Server {
     with(GatewayConfig { memory_bytes_max: 64 * MIB, ..GatewayConfig::default() }).await
 }
 
-/// Extents of a MiB, so that parts of some MiB have manifests.
+/// Uses 1 MiB extents, so that parts of a few MiB have manifests.
 async fn server_of_short_extents() -> Server {
     with(GatewayConfig { memory_bytes_max: 64 * MIB, extent_bytes_max: MIB, ..GatewayConfig::default() }).await
 }
@@ -44,7 +44,7 @@ async fn with(config: GatewayConfig) -> Server {
     server
 }
 
-/// An upload, as a client sees it.
+/// A client's handle to a multipart upload.
 #[derive(Clone)]
 struct Upload {
     http: Http,
@@ -73,7 +73,7 @@ impl Upload {
         self.ask("PUT", &format!("partNumber={number}")).body(body).send().await
     }
 
-    /// A part of bytes that are there.
+    /// Sends UploadPartCopy.
     async fn copy(&self, number: u16, source: &str, range: Option<(u64, u64)>) -> Answer {
         let query = format!("partNumber={number}");
         let mut ask = self.ask("PUT", &query).header("x-amz-copy-source", source);
@@ -96,7 +96,7 @@ impl Upload {
         self.completing_with(&parts)
     }
 
-    /// The third of each part is XML beside number and tag.
+    /// Each part is its number, its ETag and additional XML.
     fn completing_with(&self, parts: &[(u16, String, String)]) -> Ask<'_> {
         let part = |(number, tag, more): &(u16, String, String)| {
             format!("<Part><PartNumber>{number}</PartNumber><ETag>{tag}</ETag>{more}</Part>")
@@ -110,12 +110,12 @@ impl Upload {
     }
 }
 
-/// Reads a range of an object and compares it.
+/// Asserts a successful response with this body.
 #[track_caller]
 fn same(answer: &Answer, expected: &[u8]) {
     assert!(answer.status.is_success(), "{answer:?}");
     assert_eq!(answer.body.len(), expected.len());
-    assert!(answer.body == expected, "other bytes");
+    assert!(answer.body == expected, "the body differs");
 }
 
 async fn range(http: &Http, target: &str, from: usize, to: usize) -> Answer {

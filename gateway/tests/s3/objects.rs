@@ -1,4 +1,4 @@
-//! Objects over HTTP: what is put is what is got, whatever its size, its way in, and the drives that fail meanwhile.
+//! PUT and GET round trips across sizes, write paths and drive failures.
 
 use crate::support::Server;
 use std::time::Duration;
@@ -34,7 +34,7 @@ fn small_memory() -> GatewayConfig {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_size_comes_back_equal() {
+async fn every_size_round_trips() {
     let server = bucket(small_memory()).await;
     for size in [0, 1, 100, 4096, 64 * KIB - 1, 64 * KIB, 64 * KIB + 1, MIB - 1, MIB, MIB + 1, 5 * MIB + 7, 17 * MIB] {
         let body = bytes_of(size, size as usize);
@@ -51,12 +51,12 @@ async fn every_size_comes_back_equal() {
         assert_eq!(head.header("content-length"), size.to_string());
         assert!(head.body.is_empty());
     }
-    assert_eq!(count(&server, Table::Manifest), 0, "these are short enough for their own rows");
+    assert_eq!(count(&server, Table::Manifest), 0, "these objects need no manifest");
     server.check();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_long_object_has_a_manifest_and_comes_back_equal() {
+async fn large_object_with_manifest_round_trips() {
     let config = GatewayConfig { extent_bytes_max: MIB, ..small_memory() };
     let server = bucket(config).await;
     let body = bytes_of(1, (70 * MIB + 1234) as usize);
@@ -78,7 +78,7 @@ async fn a_long_object_has_a_manifest_and_comes_back_equal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_goes_with_an_object_comes_back_with_it() {
+async fn headers_and_metadata_round_trip() {
     let server = bucket(small_memory()).await;
     let put = server.http.ask("PUT", "/bucket/a%20key/%C3%A4").body("text");
     let put = put
@@ -107,7 +107,7 @@ async fn what_goes_with_an_object_comes_back_with_it() {
             assert_eq!(got.header(name), value, "{method}");
         }
         assert!(got.headers.contains_key("last-modified"));
-        assert!(!got.headers.contains_key("x-amz-version-id"), "versions were never kept here");
+        assert!(!got.headers.contains_key("x-amz-version-id"), "the bucket was never versioned");
     }
     let got = server.http.get("/bucket/a%20key/%C3%A4?response-content-type=image%2Fpng").await.ok();
     assert_eq!(got.header("content-type"), "image/png");
@@ -116,7 +116,7 @@ async fn what_goes_with_an_object_comes_back_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn headers_that_are_given_back_may_go_beyond_ascii() {
+async fn stored_headers_accept_non_ascii() {
     let server = bucket(small_memory()).await;
     let http = &server.http;
     let shown = "attachment; filename=\"é—.pdf\"";
@@ -161,7 +161,7 @@ async fn ranges_and_conditions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_many_that_create_one_key_exactly_one_does() {
+async fn exactly_one_concurrent_create_succeeds() {
     let server = bucket(small_memory()).await;
     let tries = (0..20).map(|number: u32| {
         let http = server.http.clone();
@@ -194,7 +194,7 @@ async fn small_objects_share_stripes() {
     });
     futures::future::join_all(puts).await;
     let stripes = count(&server, Table::Stripe);
-    assert!(stripes < 150, "{stripes} stripes for 300 objects that came together");
+    assert!(stripes < 150, "{stripes} stripes for 300 concurrent objects");
     for number in 0..300u64 {
         let got = server.http.get(&format!("/bucket/{number}")).await.ok();
         assert!(got.body == bytes_of(number, 3000), "object {number}");
@@ -203,9 +203,9 @@ async fn small_objects_share_stripes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_go_around_as_many_drives_as_may_be_lost() {
+async fn degraded_reads_tolerate_m_lost_drives() {
     let server = bucket(small_memory()).await;
-    // Large enough for a stripe of its own; what is smaller stands in the metadata and needs no drive.
+    // Large enough for a stripe. Smaller objects are inline and need no data drive.
     let (small, large) = (bytes_of(1, 100_000), bytes_of(2, (9 * MIB) as usize));
     server.http.put("/bucket/tiny", "t").await.ok();
     server.http.put("/bucket/small", small.clone()).await.ok();
@@ -216,7 +216,7 @@ async fn reads_go_around_as_many_drives_as_may_be_lost() {
         assert!(server.http.get("/bucket/large").await.ok().body == large, "without {failed:?}");
         server.fail(failed, None);
     }
-    assert!(!server.faults.take().is_empty(), "what was decoded around is reported");
+    assert!(!server.faults.take().is_empty(), "degraded reads report their faults");
     server.fail(1..=6, DriveFault::Unavailable);
     server.http.get("/bucket/large").await.refused(503, "InternalError");
     server.http.get("/bucket/small").await.refused(503, "InternalError");
@@ -224,14 +224,14 @@ async fn reads_go_around_as_many_drives_as_may_be_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lost_drives_make_nobody_read_anything_twice() {
+async fn degraded_read_reads_no_data_twice() {
     let server = bucket(small_memory()).await;
     let body = bytes_of(2, (9 * MIB) as usize);
     server.http.put("/bucket/k", body.clone()).await.ok();
     let read = || server.drives.each.iter().map(|drive| drive.take_reads().1).sum::<u64>();
     for failed in [[1, 2], [3, 4], [5, 6]] {
         server.fail(failed, DriveFault::Unavailable);
-        // The first one finds out what is away.
+        // The first read discovers which drives are unavailable.
         server.http.get("/bucket/k").await.ok();
         read();
         assert!(server.http.get("/bucket/k").await.ok().body == body, "without {failed:?}");
@@ -242,7 +242,7 @@ async fn lost_drives_make_nobody_read_anything_twice() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_keep_their_safety_or_are_refused() {
+async fn degraded_writes_keep_redundancy_or_fail() {
     let server = bucket(small_memory()).await;
     for (failed, number) in [(1..=1, 1), (1..=2, 2), (1..=3, 3)] {
         server.fail(failed.clone(), DriveFault::Unavailable);
@@ -250,7 +250,7 @@ async fn writes_keep_their_safety_or_are_refused() {
         server.http.put(&format!("/bucket/{number}"), body.clone()).await.ok();
         server.http.put(&format!("/bucket/small{number}"), body.slice(..100_000)).await.ok();
         server.fail(failed, None);
-        // Two other drives may be lost afterwards, as if nothing had been wrong while it was written.
+        // The objects still tolerate the loss of two other drives.
         server.fail([5, 6], DriveFault::Unavailable);
         assert!(server.http.get(&format!("/bucket/{number}")).await.ok().body == body);
         assert!(server.http.get(&format!("/bucket/small{number}")).await.ok().body == body.slice(..100_000));
@@ -260,14 +260,14 @@ async fn writes_keep_their_safety_or_are_refused() {
     server.http.put("/bucket/refused", bytes_of(1, 100_000)).await.refused(503, "ServiceUnavailable");
     server.http.put("/bucket/refused", bytes_of(1, 2 << 20)).await.refused(503, "ServiceUnavailable");
     server.http.get("/bucket/refused").await.refused(404, "NoSuchKey");
-    // The metadata is as safe as ever, and so is what stands in it.
+    // Inline objects depend only on the metadata, which is unaffected.
     server.http.put("/bucket/tiny", "t").await.ok();
     assert!(server.http.get("/bucket/tiny").await.ok().body == "t");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_stands_in_the_metadata_needs_no_drive_not_even_at_first() {
-    // No stripe was written yet, so nothing is known of the drives but that they do not answer.
+async fn inline_objects_need_no_data_drive() {
+    // No stripe has been written yet, so the drives' capacity is unknown.
     let server = bucket(small_memory()).await;
     server.fail(1..=6, DriveFault::Unavailable);
     server.http.put("/bucket/tiny", "t").await.ok();
@@ -280,7 +280,7 @@ async fn what_stands_in_the_metadata_needs_no_drive_not_even_at_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_data_follows_the_drives_that_the_log_calls_active() {
+async fn new_data_avoids_draining_drives() {
     let server = bucket(small_memory()).await;
     let drive = DriveId(3);
     let from = DriveState::Active;
@@ -290,11 +290,12 @@ async fn new_data_follows_the_drives_that_the_log_calls_active() {
         server.http.put(&format!("/bucket/{number}"), bytes_of(number, 70_000)).await.ok();
     }
     server.http.put("/bucket/large", bytes_of(99, (3 * MIB) as usize)).await.ok();
-    assert!(server.drives.drive(drive).names().is_empty(), "a draining drive takes nothing");
+    assert!(server.drives.drive(drive).names().is_empty(), "a draining drive receives no chunks");
     server.check();
 }
 
-/// Puts an object of several extents, draining a drive between the first of them and the commit; the answer's status.
+/// Puts an object of several extents and drains a drive between the first extent and the commit. Returns the response
+/// status and the drive.
 async fn put_while_draining(server: &Server, body: &Bytes) -> (u16, DriveId) {
     let length = body.len().to_string();
     let ask = server.http.ask("PUT", "/bucket/k").payload("UNSIGNED-PAYLOAD").header("content-length", &length);
@@ -326,7 +327,7 @@ async fn put_while_draining(server: &Server, body: &Bytes) -> (u16, DriveId) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drive_that_is_drained_under_a_write_takes_no_part_in_its_commit() {
+async fn commit_excludes_drive_drained_during_write() {
     let config = GatewayConfig { extent_bytes_max: MIB, ..small_memory() };
     let server = Server::with(7, config.clone()).await;
     server.http.put("/bucket", "").await.ok();
@@ -335,10 +336,10 @@ async fn a_drive_that_is_drained_under_a_write_takes_no_part_in_its_commit() {
     assert_eq!(status, 200);
     assert!(server.http.get("/bucket/k").await.ok().body == body);
     let named = DriveLedgerRow::get(&server.metadata.read_stale(), &drained).unwrap().unwrap_or_default();
-    assert_eq!(named.chunks, 0, "what was written there is named elsewhere");
+    assert_eq!(named.chunks, 0, "the drained drive's chunks were placed elsewhere");
     server.check();
 
-    // With no drive to spare the write is refused, and whole again when it is repeated.
+    // Without a spare drive the write fails, and its retry succeeds.
     let server = bucket(config).await;
     let (status, _) = put_while_draining(&server, &body).await;
     assert_eq!(status, 503);
@@ -348,7 +349,7 @@ async fn a_drive_that_is_drained_under_a_write_takes_no_part_in_its_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_that_fails_midway_breaks_the_connection() {
+async fn read_failure_after_first_byte_aborts_connection() {
     let config = GatewayConfig { extent_bytes_max: MIB, ..small_memory() };
     let server = bucket(config).await;
     let body = bytes_of(1, (60 * MIB) as usize);
@@ -367,11 +368,11 @@ async fn a_read_that_fails_midway_breaks_the_connection() {
         }
     };
     assert_eq!(ended, "with an error");
-    assert!(received.len() < body.len() && body.starts_with(&received), "what came is right, and less than all");
+    assert!(received.len() < body.len() && body.starts_with(&received), "the received bytes are a strict prefix of the object");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_body_that_breaks_off_leaves_nothing() {
+async fn interrupted_upload_leaves_nothing() {
     use tokio::io::AsyncWriteExt;
     let config = GatewayConfig { extent_bytes_max: MIB, ..small_memory() };
     let server = bucket(config).await;
@@ -387,7 +388,7 @@ async fn a_body_that_breaks_off_leaves_nothing() {
     connection.write_all(&body[..(70 * MIB) as usize]).await.unwrap();
     drop(connection);
     server.http.get("/bucket/k").await.refused(404, "NoSuchKey");
-    // A page had been committed: the manifest is given up, and says so.
+    // A page had been committed, so the manifest must be abandoned.
     let given_up = async {
         while count(&server, Table::Retirement) == 0 {
             tokio::task::yield_now().await;

@@ -1,4 +1,4 @@
-//! What reads answer: ranges and conditions as clients really send them, parts, checksums, attributes.
+//! GET and HEAD: ranges and conditions as real clients send them, part numbers, checksums and attributes.
 
 use crate::support::Server;
 use crate::support::client::Answer;
@@ -23,7 +23,7 @@ async fn with(server: &Server, method: &str, target: &str, headers: &[(&str, &st
 }
 
 #[tokio::test]
-async fn a_range_that_is_none_means_the_whole_object() {
+async fn malformed_range_returns_whole_object() {
     let server = bucket().await;
     for (range, status, length) in [
         ("bytes=0-0", 206, 1),
@@ -51,7 +51,7 @@ async fn a_range_that_is_none_means_the_whole_object() {
 }
 
 #[tokio::test]
-async fn conditions_are_lists_and_dates_of_any_form() {
+async fn conditions_accept_etag_lists_and_all_date_formats() {
     let server = bucket().await;
     let (listed, weak) = (format!("\"x, y\", \"{TAG}\""), format!("W/\"{TAG}\""));
     let now = with(&server, "HEAD", "/bucket/k", &[]).await.ok().header("last-modified").to_owned();
@@ -79,7 +79,7 @@ async fn conditions_are_lists_and_dates_of_any_form() {
             assert_eq!(got.headers.contains_key("etag"), status != 412, "{method} {name}: {value}");
         }
     }
-    // A list beside a range, a version and another condition: nothing else of the request is lost on the way.
+    // Normalizing an ETag list preserves the range, the version and the other conditions.
     let several = [("if-match", &*listed), ("range", "bytes=1-2"), ("if-none-match", "\"z\"")];
     let got = with(&server, "GET", "/bucket/k?versionId=null&response-cache-control=no-store", &several).await.ok();
     assert_eq!((got.status.as_u16(), &got.body[..]), (206, &b"23"[..]));
@@ -87,7 +87,7 @@ async fn conditions_are_lists_and_dates_of_any_form() {
 }
 
 #[tokio::test]
-async fn an_object_without_parts_is_its_first_part() {
+async fn single_part_object_is_part_one() {
     let server = bucket().await;
     for method in ["GET", "HEAD"] {
         let first = with(&server, method, "/bucket/k?partNumber=1", &[("x-amz-checksum-mode", "ENABLED")]).await.ok();
@@ -107,7 +107,7 @@ async fn an_object_without_parts_is_its_first_part() {
 }
 
 #[tokio::test]
-async fn every_body_has_a_checksum_that_whole_reads_tell() {
+async fn full_reads_return_checksum() {
     let server = bucket().await;
     let told = |answer: &Answer, name: &str| answer.headers.contains_key(name);
     let mode = [("x-amz-checksum-mode", "ENABLED")];
@@ -117,9 +117,9 @@ async fn every_body_has_a_checksum_that_whole_reads_tell() {
     let silent = with(&server, "GET", "/bucket/k", &[]).await.ok();
     assert!(!told(&silent, "x-amz-checksum-crc64nvme"));
     let part = with(&server, "GET", "/bucket/k", &[mode[0], ("range", "bytes=0-3")]).await.ok();
-    assert!(!told(&part, "x-amz-checksum-crc64nvme"), "it is not the checksum of a part");
+    assert!(!told(&part, "x-amz-checksum-crc64nvme"), "a partial range has no checksum");
     let all = with(&server, "GET", "/bucket/k", &[mode[0], ("range", "bytes=0-99")]).await.ok();
-    assert_eq!((all.status.as_u16(), all.header("x-amz-checksum-crc64nvme")), (206, "rosUhgp5mIg="), "of all bytes");
+    assert_eq!((all.status.as_u16(), all.header("x-amz-checksum-crc64nvme")), (206, "rosUhgp5mIg="), "the range covers the object");
     let head = with(&server, "HEAD", "/bucket/k", &mode).await.ok();
     assert_eq!(head.header("x-amz-checksum-crc64nvme"), "rosUhgp5mIg=");
     let asked = server.http.ask("PUT", "/bucket/asked").header("x-amz-checksum-algorithm", "SHA1").body(BODY);
@@ -136,7 +136,7 @@ async fn every_body_has_a_checksum_that_whole_reads_tell() {
 }
 
 #[tokio::test]
-async fn attributes_are_told_as_asked() {
+async fn object_attributes_returns_requested_fields() {
     let server = bucket().await;
     let ask = |target: &'static str, attributes: &'static str| {
         let server = &server;
@@ -156,11 +156,11 @@ async fn attributes_are_told_as_asked() {
     ask("/bucket/k?attributes", " ").await.refused(400, "InvalidRequest");
     with(&server, "GET", "/bucket/k?attributes", &[]).await.refused(400, "InvalidRequest");
     ask("/bucket/nothing?attributes", "ETag").await.refused(404, "NoSuchKey");
-    ask("/nobody/k?attributes", "ETag").await.refused(404, "NoSuchBucket");
+    ask("/missing/k?attributes", "ETag").await.refused(404, "NoSuchBucket");
 }
 
 #[tokio::test]
-async fn answers_can_be_overridden() {
+async fn response_headers_can_be_overridden() {
     let server = bucket().await;
     let target = "/bucket/k?response-cache-control=no-cache&response-content-disposition=attachment%3B%20filename%3D%22a%22\
                   &response-content-encoding=gzip&response-content-language=de&response-content-type=text%2Fplain\
@@ -184,13 +184,13 @@ async fn answers_can_be_overridden() {
             ("é".as_bytes(), "no-cache")
         );
         let anonymous = server.http.ask(method, beyond).anonymous().send().await;
-        assert_eq!(anonymous.status.as_u16(), 400, "whoever does not sign chooses nothing");
+        assert_eq!(anonymous.status.as_u16(), 400, "anonymous requests cannot override headers");
     }
 }
 
-/// A parameter that says nothing keeps a read from taking the shortcut.
+/// An ignored query parameter forces a read off the fast path.
 #[tokio::test]
-async fn a_read_is_answered_alike_by_way_of_s3s_and_past_it() {
+async fn fast_path_and_s3s_responses_are_identical() {
     let server = bucket().await;
     let described = [("content-type", "text/plain"), ("x-amz-meta-a", "=?UTF-8?B?w6Q=?="), ("x-amz-tagging", "b=c")];
     with(&server, "PUT", "/bucket/a%20b%2B/%C3%A4", &described).await.ok();
@@ -221,7 +221,7 @@ async fn a_read_is_answered_alike_by_way_of_s3s_and_past_it() {
 }
 
 #[tokio::test]
-async fn an_answer_may_be_wished_to_have_expired_before_1970() {
+async fn response_expires_may_precede_1970() {
     let server = bucket().await;
     let target = "/bucket/k?response-expires=Fri%2C%2001%20Jan%201960%2000%3A00%3A00%20GMT";
     for method in ["GET", "HEAD"] {

@@ -1,4 +1,4 @@
-//! Requests over HTTP: who may ask, what is refused and how, and bodies that are not what they promise.
+//! Request handling: authentication, error codes, and verification of request bodies.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ async fn bucket() -> Server {
 }
 
 #[tokio::test]
-async fn only_right_signatures_get_in() {
+async fn only_valid_signatures_are_accepted() {
     let server = bucket().await;
     server.http.put("/bucket/k", "x").await.ok();
     let ask = || server.http.ask("GET", "/bucket/k");
@@ -22,11 +22,11 @@ async fn only_right_signatures_get_in() {
     assert_eq!(anonymous.xml("RequestId").as_deref(), Some(anonymous.header("x-amz-request-id")));
     assert_eq!(anonymous.header("server"), "Cairn");
     ask().signer(Signer::new(ACCESS_KEY, "wrong")).send().await.refused(403, "SignatureDoesNotMatch");
-    ask().signer(Signer::new("AKIDNOBODY", "x")).send().await.refused(403, "InvalidAccessKeyId");
+    ask().signer(Signer::new("AKIDUNKNOWN", "x")).send().await.refused(403, "InvalidAccessKeyId");
     let mut late = Signer::new(ACCESS_KEY, SECRET_KEY);
     late.time -= Duration::from_secs(3600);
     ask().signer(late).send().await.refused(403, "RequestTimeTooSkewed");
-    // A right signature, and no right.
+    // A valid signature without permission.
     ask().signer(Signer::new(OTHER_KEY, OTHER_SECRET)).send().await.refused(403, "AccessDenied");
     ask().send().await.ok();
 }
@@ -54,7 +54,7 @@ async fn presigned_urls() {
 }
 
 #[tokio::test]
-async fn what_is_not_built_says_so_and_does_nothing() {
+async fn unimplemented_requests_return_501_without_effect() {
     let server = bucket().await;
     let http = &server.http;
     http.put("/bucket/k", "x").await.ok();
@@ -88,13 +88,13 @@ async fn what_is_not_built_says_so_and_does_nothing() {
 async fn errors_have_their_codes() {
     let server = bucket().await;
     let http = &server.http;
-    http.get("/nobody/k").await.refused(404, "NoSuchBucket");
+    http.get("/missing/k").await.refused(404, "NoSuchBucket");
     http.get("/bucket/k").await.refused(404, "NoSuchKey");
-    let unread = http.put("/nobody/k", "x").await;
+    let unread = http.put("/missing/k", "x").await;
     unread.refused(404, "NoSuchBucket");
-    assert_eq!(unread.header("connection"), "close", "a body that nobody read stands before the next request");
+    assert_eq!(unread.header("connection"), "close", "an unread body prevents reuse of the connection");
     assert!(!http.get("/bucket/k").await.headers.contains_key("connection"));
-    http.delete("/nobody").await.refused(404, "NoSuchBucket");
+    http.delete("/missing").await.refused(404, "NoSuchBucket");
     http.put("/Bad_Name", "").await.refused(400, "InvalidBucketName");
     http.put("/bucket", "").await.ok();
     http.put(&format!("/bucket/{}", "k".repeat(1025)), "x").await.refused(400, "KeyTooLongError");
@@ -111,7 +111,7 @@ async fn errors_have_their_codes() {
 }
 
 #[tokio::test]
-async fn bodies_that_are_not_what_was_promised() {
+async fn object_body_digests_are_verified() {
     let server = bucket().await;
     let put = || server.http.ask("PUT", "/bucket/k").body("123456789");
     put().header("content-md5", "JfnnlDI7RTiF9RgfG2JNCw==").send().await.ok();
@@ -133,7 +133,7 @@ async fn bodies_that_are_not_what_was_promised() {
 }
 
 #[tokio::test]
-async fn documents_that_are_not_what_was_promised() {
+async fn xml_body_digests_are_verified() {
     let server = bucket().await;
     server.http.put("/bucket/k", "x").await.ok();
     let document = "<Delete><Object><Key>k</Key></Object></Delete>";
@@ -142,12 +142,12 @@ async fn documents_that_are_not_what_was_promised() {
     delete().header("x-amz-checksum-crc32", "AAAAAA==").send().await.refused(400, "BadDigest");
     let wrong = delete().payload(&crate::support::signer::hash(b"else")).send().await;
     wrong.refused(400, "XAmzContentSHA256Mismatch");
-    assert_eq!(server.http.get("/bucket/k").await.ok().body, "x", "none of them did anything");
+    assert_eq!(server.http.get("/bucket/k").await.ok().body, "x", "the rejected requests had no effect");
     assert_eq!(delete().send().await.ok().all("Key"), ["k"]);
 }
 
 #[tokio::test]
-async fn bodies_in_chunks() {
+async fn aws_chunked_bodies_are_decoded_and_verified() {
     let server = bucket().await;
     let body: Vec<u8> = (0..200_000u32).map(|number| number as u8).collect();
     let length = body.len().to_string();
@@ -163,7 +163,7 @@ async fn bodies_in_chunks() {
     signed().send_chunks(|signer, seed| signer.signed_chunks(seed, &body, 65536, &[])).await.ok();
     let got = server.http.get("/bucket/k").await.ok();
     assert!(got.body == body);
-    assert!(!got.headers.contains_key("content-encoding"), "how it travelled is not what it is");
+    assert!(!got.headers.contains_key("content-encoding"), "aws-chunked is not stored");
     let forged = signed().send_chunks(|signer, seed| {
         let mut chunks = signer.signed_chunks(seed, &body, 65536, &[]);
         chunks[70_000] ^= 1;
@@ -183,7 +183,7 @@ async fn bodies_in_chunks() {
     let unsigned = || with_trailer("STREAMING-UNSIGNED-PAYLOAD-TRAILER");
     let stored = unsigned().send_chunks(|_, _| unsigned_chunks(&body, 65536, &trailer)).await.ok();
     assert_eq!(stored.header("x-amz-checksum-crc32"), crc);
-    // A tag that s3s cannot read: the head is mended, and what stands behind the body counts all the same.
+    // s3s cannot parse this ETag, so the request is normalized. The trailer must still be read.
     let mended = unsigned().header("if-none-match", "a_b");
     mended.send_chunks(|_, _| unsigned_chunks(&body, 65536, &trailer)).await.ok();
     let wrong = [("x-amz-checksum-crc32", "AAAAAA==")];
@@ -193,7 +193,7 @@ async fn bodies_in_chunks() {
 }
 
 #[tokio::test]
-async fn a_length_is_demanded() {
+async fn content_length_is_required() {
     let server = bucket().await;
     let (request, _) = server.http.ask("PUT", "/bucket/k").payload("UNSIGNED-PAYLOAD").signed();
     let frames =
@@ -223,11 +223,11 @@ async fn virtual_hosts_name_buckets() {
 }
 
 #[tokio::test]
-async fn the_administration_is_for_root_keys() {
+async fn admin_api_requires_root_key() {
     let server = Server::start().await;
     let target = "/.cairn/v1/status?all=1";
     let root = server.http.get(target).await.ok();
-    assert_eq!(root.body, r#"{"asked": "GET status?all=1", "bytes": 0}"#);
+    assert_eq!(root.body, r#"{"request": "GET status?all=1", "bytes": 0}"#);
     assert_eq!(root.header("content-type"), "application/json");
     server.http.ask("GET", target).anonymous().send().await.refused(403, "AccessDenied");
     let other = server.http.ask("GET", target).signer(Signer::new(OTHER_KEY, OTHER_SECRET)).send().await;

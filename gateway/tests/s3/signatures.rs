@@ -1,4 +1,4 @@
-//! Who gets in with a signature of version 2, headers in signed addresses, and what is judged before any signature.
+//! SigV2, headers in presigned URLs, and the checks that precede authentication.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -25,7 +25,7 @@ fn seconds(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
 
-/// Asks with a header of version 2. What is signed stands behind the date.
+/// Sends a request with a SigV2 `Authorization` header. `signed` is the part of the string to sign after the date.
 async fn by_header(
     server: &Server,
     method: &str,
@@ -40,14 +40,14 @@ async fn by_header(
     ask.header("date", &date).header("authorization", &authorization).send().await
 }
 
-/// Asks with an address of version 2. `more` is added to the query behind the signature.
+/// Sends a request to a SigV2 presigned URL. `extra` is appended to the query.
 async fn by_address(server: &Server, method: &str, path: &str, expires: u64, signed: &str, more: &str) -> Answer {
     let query = query(ACCESS_KEY, SECRET_KEY, expires, &format!("{method}\n\n\n{expires}\n{signed}"));
     server.http.ask(method, &format!("{path}?{query}{more}")).anonymous().send().await
 }
 
 #[tokio::test]
-async fn version_2_by_header() {
+async fn sigv2_header_is_verified() {
     let server = bucket().await;
     let get = |signed: &'static str, time, secret| by_header(&server, "GET", "/bucket/k", time, signed, secret);
     assert_eq!(get("/bucket/k", now(), SECRET_KEY).await.ok().body, "hello");
@@ -71,13 +71,13 @@ async fn version_2_by_header() {
     let signature = authorization(ACCESS_KEY, SECRET_KEY, &format!("GET\n\n\n{date}\n/bucket/k"));
     let ask = server.http.ask("GET", "/bucket/k").anonymous().header("date", &date);
     let got = ask.header("authorization", &signature).header("cache-control", "é").send().await.ok();
-    assert!(!got.headers.contains_key("cache-control"), "a request's own is not the answer's: {got:?}");
+    assert!(!got.headers.contains_key("cache-control"), "the request header must not be echoed: {got:?}");
     let admin = by_header(&server, "GET", "/.cairn/v1/status", now(), "/.cairn/v1/status", SECRET_KEY).await;
     assert!(admin.status.is_client_error(), "{admin:?}");
 }
 
 #[tokio::test]
-async fn version_2_in_addresses() {
+async fn sigv2_presigned_url_is_verified() {
     let server = bucket().await;
     let soon = seconds(now()) + 60;
     assert_eq!(by_address(&server, "GET", "/bucket/k", soon, "/bucket/k", "").await.ok().body, "hello");
@@ -90,16 +90,16 @@ async fn version_2_in_addresses() {
     assert_eq!(got.header("content-type"), "text/plain");
     by_address(&server, "GET", "/bucket/k", soon, "/bucket/k", overridden).await.refused(403, "SignatureDoesNotMatch");
     by_address(&server, "DELETE", "/bucket/k", soon, "/bucket/k", "&renameObject").await.refused(403, "AccessDenied");
-    // Headers of a PUT stand in the address, signed like headers.
+    // The headers of a PUT may be query parameters, and are signed like headers.
     let meta = "x-amz-meta-colour:green\n/bucket/new";
     by_address(&server, "PUT", "/bucket/new", soon, meta, "&x-amz-meta-colour=green").await.ok();
     assert_eq!(server.http.get("/bucket/new").await.ok().header("x-amz-meta-colour"), "green");
     by_address(&server, "PUT", "/bucket/new", soon, meta, "&x-amz-meta-colour=red")
         .await
         .refused(403, "SignatureDoesNotMatch");
-    // A bucket made this way knows who made it.
+    // CreateBucket works with a presigned URL.
     by_address(&server, "PUT", "/second", soon, "/second", "").await.ok();
-    // The host names the bucket: it is signed in front of the path.
+    // With a virtual host, the bucket is prepended to the signed path.
     let host = format!("bucket.localhost:{}", server.address.port());
     let query = query(ACCESS_KEY, SECRET_KEY, soon, &format!("GET\n\n\n{soon}\n/bucket/k"));
     let got = server.http.ask("GET", &format!("/k?{query}")).anonymous().header("host", &host).send().await.ok();
@@ -107,7 +107,7 @@ async fn version_2_in_addresses() {
 }
 
 #[tokio::test]
-async fn version_2_can_be_switched_off() {
+async fn sigv2_can_be_disabled() {
     let config = GatewayConfig { signature_v2: false, memory_bytes_max: 64 << 20, ..GatewayConfig::default() };
     let server = Server::with(6, config).await;
     by_header(&server, "GET", "/", now(), "/", SECRET_KEY).await.refused(400, "InvalidRequest");
@@ -116,7 +116,7 @@ async fn version_2_can_be_switched_off() {
 }
 
 #[tokio::test]
-async fn one_way_of_signing_and_no_more() {
+async fn only_one_authentication_scheme_is_allowed() {
     let server = bucket().await;
     server.http.ask("GET", "/bucket/k?Signature=x").send().await.refused(400, "InvalidArgument");
     let presigned = server.http.signer.presigned("GET", &server.http.host, "/bucket/k", 60);
@@ -130,7 +130,7 @@ async fn one_way_of_signing_and_no_more() {
 }
 
 #[tokio::test]
-async fn any_region_or_the_configured_one() {
+async fn region_is_checked_only_if_configured() {
     let config = GatewayConfig { memory_bytes_max: 64 << 20, ..GatewayConfig::default() };
     let anywhere = Server::with(6, config.clone()).await;
     let here = Server::with(6, GatewayConfig { region: Some("eu-north-7".into()), ..config }).await;
@@ -155,13 +155,13 @@ async fn any_region_or_the_configured_one() {
 }
 
 #[tokio::test]
-async fn headers_in_signed_addresses_of_version_4() {
+async fn sigv4_presigned_url_carries_headers() {
     let server = bucket().await;
     let address = |method: &'static str, path: &str, more: &str| {
         let query = server.http.signer.presigned_with(method, &server.http.host, path, 60, more);
         server.http.ask(method, &format!("{path}?{query}")).anonymous()
     };
-    // What the JavaScript SDK makes of a GET, and of a PUT with metadata and a checksum.
+    // The URLs that the JavaScript SDK builds for a GET, and for a PUT with metadata and a checksum.
     let got = address("GET", "/bucket/k", "&x-amz-checksum-mode=ENABLED&x-id=GetObject").send().await.ok();
     assert!(got.headers.contains_key("x-amz-checksum-crc64nvme"));
     let more = "&x-amz-meta-colour=dark%20green&x-amz-checksum-crc32=y%2FQ5Jg%3D%3D&x-amz-sdk-checksum-algorithm=CRC32";
@@ -170,12 +170,12 @@ async fn headers_in_signed_addresses_of_version_4() {
     address("PUT", "/bucket/new", more).body("12345678").send().await.refused(400, "BadDigest");
     assert_eq!(server.http.get("/bucket/new").await.ok().header("x-amz-meta-colour"), "dark green");
     let acl = address("PUT", "/bucket/new", "&x-amz-acl=aws-exec-read").body("x").send().await;
-    assert_eq!(acl.status.as_u16(), 501, "what is not built is refused there too: {acl:?}");
+    assert_eq!(acl.status.as_u16(), 501, "unimplemented values are rejected in the query too: {acl:?}");
     let query = server.http.signer.presigned_with("GET", &server.http.host, "/bucket/k", 60, "");
     let added =
         server.http.ask("GET", &format!("/bucket/k?{query}&x-amz-checksum-mode=ENABLED")).anonymous().send().await;
     added.refused(403, "SignatureDoesNotMatch");
-    // Conditions that s3s cannot read, in an address and by header: the signature is verified all the same.
+    // The signature is still verified when a header that s3s cannot parse is normalized.
     let ranged = address("GET", "/bucket/k", "").header("range", "bytes=3-1").send().await.ok();
     assert_eq!((ranged.status.as_u16(), &ranged.body[..]), (200, &b"hello"[..]));
     let forged = server.http.ask("GET", "/bucket/k").header("range", "bytes=3-1");
@@ -186,7 +186,7 @@ async fn headers_in_signed_addresses_of_version_4() {
 }
 
 #[tokio::test]
-async fn version_4_with_a_date_and_no_stamp() {
+async fn sigv4_accepts_date_header_without_x_amz_date() {
     let server = bucket().await;
     let (signer, host, payload) = (&server.http.signer, &server.http.host, hash(b""));
     let date = httpdate::fmt_http_date(signer.time.into());
@@ -208,7 +208,7 @@ async fn version_4_with_a_date_and_no_stamp() {
 }
 
 #[tokio::test]
-async fn metadata_in_several_headers_is_signed_and_kept_as_one() {
+async fn repeated_metadata_headers_are_signed_and_joined() {
     let server = bucket().await;
     let put = server.http.ask("PUT", "/bucket/m").header("x-amz-meta-colour", "green,blue");
     let mut request = put.signed().0.body(http_body_util::Full::default()).unwrap();
@@ -219,14 +219,14 @@ async fn metadata_in_several_headers_is_signed_and_kept_as_one() {
 }
 
 #[tokio::test]
-async fn overrides_are_not_for_strangers() {
+async fn anonymous_request_cannot_override_response_headers() {
     let server = bucket().await;
     let stranger = server.http.ask("GET", "/bucket/k?response-content-type=text%2Fhtml").anonymous().send().await;
     stranger.refused(400, "InvalidRequest");
 }
 
 #[tokio::test]
-async fn methods_that_s3_does_not_know() {
+async fn unknown_methods_are_rejected() {
     let server = bucket().await;
     for (method, status, code) in
         [("PATCH", 405, "MethodNotAllowed"), ("MADEUP", 405, "MethodNotAllowed"), ("OPTIONS", 400, "BadRequest")]
@@ -237,7 +237,7 @@ async fn methods_that_s3_does_not_know() {
     }
 }
 
-/// Sends bytes and reads what comes back until the server closes or says nothing more for a moment.
+/// Sends raw bytes and reads until a response is complete, the connection closes, or a timeout expires.
 async fn raw(server: &Server, bytes: &[u8]) -> String {
     let mut connection = tokio::net::TcpStream::connect(server.address).await.unwrap();
     connection.write_all(bytes).await.unwrap();
@@ -265,7 +265,7 @@ fn head(method: &str, target: &str, headers: &http::HeaderMap, more: &str) -> St
 }
 
 #[tokio::test]
-async fn who_may_not_is_told_before_the_body_is_sent() {
+async fn rejection_precedes_100_continue() {
     let server = bucket().await;
     let expect = "expect: 100-continue\r\ncontent-length: 1000000\r\n";
     let ask = |payload: &str| server.http.ask("PUT", "/bucket/k2").payload(payload).signed().0.body(()).unwrap();
@@ -280,7 +280,7 @@ async fn who_may_not_is_told_before_the_body_is_sent() {
     let anonymous = format!("host: {}\r\n{expect}", server.http.host);
     let said = raw(&server, head("PUT", "/bucket/k2", &http::HeaderMap::new(), &anonymous).as_bytes()).await;
     assert!(said.starts_with("HTTP/1.1 403") && said.contains("<Code>AccessDenied</Code>"), "{said}");
-    // What is not built is refused at the same point.
+    // Unimplemented features are rejected at the same point.
     let refused = server.http.ask("PUT", "/bucket/k2").header("x-amz-acl", "aws-exec-read").payload("UNSIGNED-PAYLOAD");
     let refused = refused.signed().0.body(()).unwrap();
     let said = raw(&server, head("PUT", "/bucket/k2", refused.headers(), expect).as_bytes()).await;
@@ -288,13 +288,13 @@ async fn who_may_not_is_told_before_the_body_is_sent() {
 }
 
 #[tokio::test]
-async fn heads_that_are_too_long() {
+async fn oversized_request_heads_are_rejected() {
     let server = bucket().await;
     let host = format!("host: {}\r\n", server.http.host);
     let long = format!("{host}x-filler: {}\r\n", "x".repeat(20_000));
     let said = raw(&server, head("GET", "/bucket/k", &http::HeaderMap::new(), &long).as_bytes()).await;
     assert!(said.starts_with("HTTP/1.1 400") && said.contains("RequestHeaderSectionTooLarge"), "{said}");
-    // Beyond these, HTTP itself ends the conversation, with a status where it still can.
+    // Beyond these limits the HTTP layer closes the connection, with a status if it can.
     let many: String = (0..1000).map(|number| format!("x-{number}: y\r\n")).collect();
     let said =
         raw(&server, head("GET", "/bucket/k", &http::HeaderMap::new(), &format!("{host}{many}")).as_bytes()).await;

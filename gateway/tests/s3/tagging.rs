@@ -1,4 +1,4 @@
-//! Tags over HTTP, of objects, versions and buckets.
+//! Tags of objects, versions and buckets.
 
 use crate::support::Server;
 use crate::support::client::{Answer, Http};
@@ -30,7 +30,7 @@ fn pairs(tags: &[(&str, &str)]) -> Vec<(String, String)> {
 }
 
 #[tokio::test]
-async fn an_object_is_tagged_when_it_is_put_and_later() {
+async fn object_tags_can_be_set_on_put_and_later() {
     let server = server().await;
     let http = &server.http;
     let made = http.ask("PUT", "/bucket/k").header("x-amz-tagging", "foo=bar&bar&a+b=%C3%A4").body("text");
@@ -42,7 +42,7 @@ async fn an_object_is_tagged_when_it_is_put_and_later() {
     assert_eq!(tags(http, "/bucket/k?tagging=").await, pairs(&[("y", "2"), ("z", "1")]));
     let head = http.ask("HEAD", "/bucket/k").send().await.ok();
     assert_eq!((head.header("x-amz-tagging-count"), head.header("etag")), ("2", made.header("etag")));
-    assert_eq!(head.header("last-modified"), before.header("last-modified"), "tags are no new version");
+    assert_eq!(head.header("last-modified"), before.header("last-modified"), "tagging does not create a version");
     assert_eq!(http.delete("/bucket/k?tagging=").await.ok().status, 204);
     assert!(tags(http, "/bucket/k?tagging=").await.is_empty());
     assert!(!http.get("/bucket/k").await.ok().headers.contains_key("x-amz-tagging-count"));
@@ -51,7 +51,7 @@ async fn an_object_is_tagged_when_it_is_put_and_later() {
 }
 
 #[tokio::test]
-async fn what_is_no_tag_is_refused_and_changes_nothing() {
+async fn invalid_tags_are_rejected_without_effect() {
     let server = server().await;
     let http = &server.http;
     http.ask("PUT", "/bucket/k").header("x-amz-tagging", "a=1").body("text").send().await.ok();
@@ -71,7 +71,7 @@ async fn what_is_no_tag_is_refused_and_changes_nothing() {
     http.get("/bucket/other?tagging=").await.refused(404, "NoSuchKey");
     put(http, "/bucket/other?tagging=", &[("a", "1")]).await.refused(404, "NoSuchKey");
     http.delete("/bucket/other?tagging=").await.refused(404, "NoSuchKey");
-    put(http, "/nobody/k?tagging=", &[("a", "1")]).await.refused(404, "NoSuchBucket");
+    put(http, "/missing/k?tagging=", &[("a", "1")]).await.refused(404, "NoSuchBucket");
     put(http, "/bucket/k?tagging=", &eleven[..10]).await.ok();
 }
 
@@ -106,7 +106,7 @@ async fn each_version_has_its_own_tags() {
 }
 
 #[tokio::test]
-async fn a_bucket_is_tagged() {
+async fn bucket_tags_round_trip() {
     let server = server().await;
     let http = &server.http;
     http.get("/bucket?tagging=").await.refused(404, "NoSuchTagSet");
@@ -124,12 +124,12 @@ async fn a_bucket_is_tagged() {
     http.delete("/bucket").await.ok();
     http.put("/bucket", "").await.ok();
     http.get("/bucket?tagging=").await.refused(404, "NoSuchTagSet");
-    http.get("/nobody?tagging=").await.refused(404, "NoSuchBucket");
+    http.get("/missing?tagging=").await.refused(404, "NoSuchBucket");
     server.check();
 }
 
 #[tokio::test]
-async fn s3_control_has_the_tags_of_buckets() {
+async fn s3_control_manages_bucket_tags() {
     let server = server().await;
     let http = &server.http;
     let target = "/v20180820/tags/arn%3Aaws%3As3%3A%3A%3Abucket";
@@ -145,7 +145,7 @@ async fn s3_control_has_the_tags_of_buckets() {
     };
     assert!(listed().await.is_empty());
     put(http, "/bucket?tagging=", &[("a", "1"), ("b", "2")]).await.ok();
-    assert_eq!(tag("<Tag><Key>b</Key><Value>&lt;3</Value></Tag>").await.status, 400, "no character of a tag");
+    assert_eq!(tag("<Tag><Key>b</Key><Value>&lt;3</Value></Tag>").await.status, 400, "`<` is not allowed in a tag");
     let tagged = tag("<Tag><Key>b</Key><Value>3</Value></Tag><Tag><Key>c</Key><Value>4</Value></Tag>").await;
     assert_eq!(tagged.status, 204);
     assert_eq!(listed().await, pairs(&[("a", "1"), ("b", "3"), ("c", "4")]));
@@ -154,8 +154,8 @@ async fn s3_control_has_the_tags_of_buckets() {
     assert_eq!(ask("DELETE", &format!("{target}?tagKeys=b")).send().await.status, 204);
     http.get("/bucket?tagging=").await.refused(404, "NoSuchTagSet");
     let of_account = ask("GET", target).header("host", "000000000000.localhost").send().await;
-    assert_eq!(of_account.status, 200, "an account before the host is no bucket");
-    ask("GET", "/v20180820/tags/arn%3Aaws%3As3%3A%3A%3Anobody").send().await.refused(404, "NoSuchBucket");
+    assert_eq!(of_account.status, 200, "an account id in the host name is not a bucket");
+    ask("GET", "/v20180820/tags/arn%3Aaws%3As3%3A%3A%3Amissing").send().await.refused(404, "NoSuchBucket");
     ask("GET", target).anonymous().send().await.refused(403, "AccessDenied");
     http.get(target).await.refused(404, "NoSuchBucket");
 }

@@ -1,4 +1,4 @@
-//! What clients notice while some nodes are still of an earlier release: nothing, unless they ask for what those do not know.
+//! During a rolling upgrade, only requests that need the new state machine version are affected.
 
 use cairn_core::units::MIB;
 use cairn_gateway::GatewayConfig;
@@ -9,12 +9,12 @@ use crate::encryption::{BY_CUSTOMER, with};
 use crate::support::Server;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_asks_for_what_is_not_known_yet_harms_nobody_else() {
+async fn unsupported_request_does_not_fail_its_batch() {
     let config = GatewayConfig { memory_bytes_max: 64 * MIB, ..GatewayConfig::default() };
     let server = Server::among(FUNCTION_OF_CLASSES - 1, 6, config).await;
     let http = &server.http;
     http.put("/bucket", "").await.ok();
-    // A crowd, so that they share flushes.
+    // Enough concurrent requests to share flushes.
     let answers = join_all((0..120).map(|number| async move {
         let target = format!("/bucket/{number}");
         let ask = http.ask("PUT", &target).body("text");
@@ -28,6 +28,6 @@ async fn who_asks_for_what_is_not_known_yet_harms_nobody_else() {
         assert_eq!(answer.status, if number % 3 == 0 { 503 } else { 200 }, "{number}: {answer:?}");
     }
     let got = http.get("/bucket/1").await.ok();
-    assert!(!got.headers.contains_key("x-amz-storage-class"), "it is not kept yet");
+    assert!(!got.headers.contains_key("x-amz-storage-class"), "the old version does not store the class");
     server.check();
 }

@@ -1,4 +1,4 @@
-//! Versions over HTTP: kept, listed, read and deleted one by one, and the marks that deletes leave.
+//! Versioning: reading, listing and deleting versions, and delete markers.
 
 use crate::support::Server;
 use crate::support::client::{Answer, Http};
@@ -27,7 +27,7 @@ fn has(answer: &Answer, header: &str) -> bool {
     answer.headers.contains_key(header)
 }
 
-/// The versions of a listing, as key, id, whether newest.
+/// The entries of a listing, as key, version id and `IsLatest`.
 fn versions(listed: &Answer, element: &str) -> Vec<(String, String, bool)> {
     let field = |text: &str, name: &str| {
         let rest = text.split(&format!("<{name}>")).nth(1).unwrap();
@@ -38,12 +38,12 @@ fn versions(listed: &Answer, element: &str) -> Vec<(String, String, bool)> {
 }
 
 #[tokio::test]
-async fn versions_are_switched_on_and_suspended() {
+async fn versioning_can_be_enabled_and_suspended() {
     let server = Server::start().await;
     let http = &server.http;
     http.put("/bucket", "").await.ok();
     let never = http.get("/bucket?versioning=").await.ok();
-    assert_eq!(never.xml("Status"), None, "never switched on");
+    assert_eq!(never.xml("Status"), None, "versioning was never enabled");
     assert!(!has(&http.put("/bucket/k", "x").await.ok(), "x-amz-version-id"));
     assert!(!has(&http.get("/bucket/k").await.ok(), "x-amz-version-id"));
     assert!(!has(&http.delete("/bucket/k").await.ok(), "x-amz-version-id"));
@@ -56,8 +56,8 @@ async fn versions_are_switched_on_and_suspended() {
     let mfa =
         "<VersioningConfiguration><Status>Enabled</Status><MfaDelete>Enabled</MfaDelete></VersioningConfiguration>";
     http.put("/bucket?versioning=", mfa).await.refused(501, "NotImplemented");
-    http.put("/nobody?versioning=", asked("Enabled")).await.refused(404, "NoSuchBucket");
-    http.get("/nobody?versioning=").await.refused(404, "NoSuchBucket");
+    http.put("/missing?versioning=", asked("Enabled")).await.refused(404, "NoSuchBucket");
+    http.get("/missing?versioning=").await.refused(404, "NoSuchBucket");
 }
 
 #[tokio::test]
@@ -72,10 +72,10 @@ async fn each_version_is_read_and_deleted_by_its_id() {
     assert_eq!(http.get("/bucket/k").await.ok().header("x-amz-version-id"), ids[2]);
     let gone = http.delete(&format!("/bucket/k?versionId={}", ids[2])).await.ok();
     assert_eq!((gone.header("x-amz-version-id"), has(&gone, "x-amz-delete-marker")), (ids[2].as_str(), false));
-    assert_eq!(&*http.get("/bucket/k").await.ok().body, b"two", "the one before is the newest again");
+    assert_eq!(&*http.get("/bucket/k").await.ok().body, b"two", "the previous version is current again");
     http.get(&format!("/bucket/k?versionId={}", ids[2])).await.refused(404, "NoSuchVersion");
     let again = http.delete(&format!("/bucket/k?versionId={}", ids[2])).await.ok();
-    assert_eq!(again.header("x-amz-version-id"), ids[2], "what is not there is named all the same");
+    assert_eq!(again.header("x-amz-version-id"), ids[2], "deleting a missing version still echoes its id");
     http.get("/bucket/k?versionId=made-up").await.refused(400, "InvalidArgument");
     http.delete("/bucket/k?versionId=made-up").await.refused(400, "InvalidArgument");
     http.get("/bucket/k?versionId=null").await.refused(404, "NoSuchVersion");
@@ -83,7 +83,7 @@ async fn each_version_is_read_and_deleted_by_its_id() {
 }
 
 #[tokio::test]
-async fn a_delete_leaves_a_marker_that_can_be_taken_away() {
+async fn delete_creates_removable_marker() {
     let server = versioned().await;
     let http = &server.http;
     let id = put(http, "k", "one").await;
@@ -113,7 +113,7 @@ async fn a_delete_leaves_a_marker_that_can_be_taken_away() {
 }
 
 #[tokio::test]
-async fn the_null_version_is_replaced_while_versions_are_suspended() {
+async fn null_version_is_replaced_while_suspended() {
     let server = Server::start().await;
     let http = &server.http;
     http.put("/bucket", "").await.ok();
@@ -140,7 +140,7 @@ async fn the_null_version_is_replaced_while_versions_are_suspended() {
 }
 
 #[tokio::test]
-async fn versions_are_listed_page_by_page() {
+async fn version_listing_is_paginated() {
     let server = versioned().await;
     let http = &server.http;
     let mut expected = Vec::new();
@@ -181,11 +181,11 @@ async fn versions_are_listed_page_by_page() {
     http.get("/bucket?version-id-marker=x&versions=").await.refused(400, "InvalidArgument");
     http.get("/bucket?key-marker=a&version-id-marker=&versions=").await.refused(400, "InvalidArgument");
     http.get("/bucket?key-marker=a&version-id-marker=made-up&versions=").await.refused(400, "InvalidArgument");
-    http.get("/nobody?versions=").await.refused(404, "NoSuchBucket");
+    http.get("/missing?versions=").await.refused(404, "NoSuchBucket");
 }
 
 #[tokio::test]
-async fn a_page_goes_on_behind_the_null_version() {
+async fn listing_resumes_after_null_version() {
     let server = versioned().await;
     let http = &server.http;
     let oldest = put(http, "a", "oldest").await;
@@ -205,11 +205,11 @@ async fn a_page_goes_on_behind_the_null_version() {
     }
     http.delete("/bucket/a?versionId=null").await.ok();
     let gone = http.get("/bucket?key-marker=a&version-id-marker=null&versions=").await.ok();
-    assert_eq!(versions(&gone, "Version"), expected[2..], "nobody knows where it stood, and nothing is passed over");
+    assert_eq!(versions(&gone, "Version"), expected[2..], "no version is skipped when the marker's version is gone");
 }
 
 #[tokio::test]
-async fn many_versions_are_deleted_at_once() {
+async fn delete_objects_deletes_versions() {
     let server = versioned().await;
     let http = &server.http;
     let ids = [put(http, "k", "one").await, put(http, "k", "two").await];
@@ -238,7 +238,7 @@ async fn many_versions_are_deleted_at_once() {
 }
 
 #[tokio::test]
-async fn conditions_of_a_delete_mean_the_version_that_is_named() {
+async fn delete_conditions_apply_to_selected_version() {
     let server = versioned().await;
     let http = &server.http;
     let old = http.put("/bucket/k", "one").await.ok();
@@ -249,7 +249,7 @@ async fn conditions_of_a_delete_mean_the_version_that_is_named() {
     delete("/bucket/k", "if-match", &tag).send().await.refused(412, "PreconditionFailed");
     delete(&named, "x-amz-if-match-size", "7").send().await.refused(412, "PreconditionFailed");
     delete(&named, "if-match", &tag).send().await.ok();
-    // Size and time of what is gone are no reason to fail; a tag is.
+    // For a missing version, size and time conditions succeed, but an ETag condition fails.
     delete(&named, "x-amz-if-match-size", "7").send().await.ok();
     delete(&named, "if-match", &tag).send().await.refused(404, "NoSuchKey");
     delete("/bucket/never", "if-match", "*").send().await.refused(404, "NoSuchKey");

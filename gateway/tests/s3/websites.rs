@@ -1,4 +1,4 @@
-//! Buckets as websites, as browsers see them.
+//! Static website hosting.
 
 use bytes::Bytes;
 use http::Request;
@@ -33,11 +33,11 @@ async fn site() -> Server {
 }
 
 #[tokio::test]
-async fn a_bucket_is_a_website_once_it_is_made_one() {
+async fn bucket_serves_website_once_configured() {
     let server = site().await;
     let http = &server.http;
     http.get("/site?website=").await.refused(404, "NoSuchWebsiteConfiguration");
-    assert_eq!(browse(http, "GET", "/").await.status, 404, "nothing is shown of what is no website");
+    assert_eq!(browse(http, "GET", "/").await.status, 404, "a bucket without a website configuration serves nothing");
     http.put("/site?website=", SITE).await.ok();
     let told = http.get("/site?website=").await.ok();
     assert_eq!(
@@ -55,7 +55,7 @@ async fn a_bucket_is_a_website_once_it_is_made_one() {
 }
 
 #[tokio::test]
-async fn a_website_shows_the_way_and_only_what_is_public() {
+async fn website_redirects_and_serves_only_public_objects() {
     let server = site().await;
     let http = &server.http;
     http.put("/site?website=", SITE).await.ok();
@@ -73,23 +73,23 @@ async fn a_website_shows_the_way_and_only_what_is_public() {
         .ok();
     let moved = browse(http, "GET", "/moved").await;
     assert_eq!((moved.status.as_u16(), moved.header("location")), (301, "https://example.org/"));
-    assert_eq!(&*http.get("/site/moved").await.ok().body, b"here", "S3 itself only says it");
+    assert_eq!(&*http.get("/site/moved").await.ok().body, b"here", "the S3 endpoint does not redirect");
     let secret = browse(http, "GET", "/secret").await;
     assert_eq!((secret.status.as_u16(), secret.header("x-amz-error-code")), (403, "AccessDenied"));
     assert!(!String::from_utf8_lossy(&secret.body).contains("<li>Key"), "{secret:?}");
     http.ask("PUT", "/site/sorry.html").header("x-amz-acl", "public-read").body("sorry").send().await.ok();
     let secret = browse(http, "GET", "/secret").await;
     assert_eq!((secret.status.as_u16(), &*secret.body), (403, &b"sorry"[..]));
-    // A browser that was shown it before says so, and asks for the page all the same.
+    // A conditional request for a cached error page still gets the full page.
     let again = http.ask("GET", "/secret").header("host", HOST).header("if-none-match", secret.header("etag"));
     let again = again.anonymous().send().await;
     assert_eq!((again.status.as_u16(), &*again.body), (403, &b"sorry"[..]));
     server.check();
 }
 
-/// Browsers speak it wherever there is TLS, and say in no header whom they ask.
+/// Browsers use HTTP/2 with TLS, where the host is in `:authority` and there is no `Host` header.
 #[tokio::test]
-async fn a_website_leads_on_over_http_2() {
+async fn website_redirects_over_http2() {
     let server = site().await;
     server.http.put("/site?website=", SITE).await.ok();
     let stream = TokioIo::new(TcpStream::connect(server.address).await.unwrap());

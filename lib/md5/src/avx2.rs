@@ -1,5 +1,5 @@
-//! The words of eight blocks, sorted by their place, for machines with AVX2. Word by word it would take longer than the steps
-//! that they are for. Rows become columns in three exchanges: of words, of pairs, of halves.
+//! Transposes eight message blocks with AVX2. A scalar transposition would take longer than the MD5 steps themselves.
+//! It takes three shuffles: of words, of pairs and of halves.
 
 use std::arch::x86_64::{
     __m256i, _mm256_extract_epi64, _mm256_permute2x128_si256, _mm256_set_epi64x, _mm256_setzero_si256,
@@ -9,9 +9,9 @@ use std::arch::x86_64::{
 use crate::Block;
 use crate::compress::Lanes;
 
-/// The words of a block of each stream, by their place in the block.
+/// Returns, for each word position, that word of all eight blocks.
 ///
-/// Loops, where `map` would be shorter: it is compiled for every machine, and what is only for some is not inlined into it.
+/// This uses loops because `map` is compiled for the baseline target, so AVX2 code would not be inlined into it.
 #[target_feature(enable = "avx2")]
 #[inline]
 pub fn transpose_blocks(blocks: [&Block; 8]) -> [Lanes<8>; 16] {

@@ -1,4 +1,4 @@
-//! The steps of MD5 for several streams at once, in ordinary arrays that the compiler turns into vector code.
+//! The MD5 compression function for several streams, written on plain arrays for the compiler to vectorize.
 
 use multiversion::multiversion;
 use multiversion::target::match_target;
@@ -9,12 +9,12 @@ use crate::Block;
 #[derive(Debug, Clone, Copy)]
 pub struct Lanes<const L: usize>(pub [u32; L]);
 
-/// By how much each step rotates: four numbers a round, again and again.
+/// The rotation amounts. Each round cycles through four.
 const ROTATIONS: [[u32; 4]; 4] = [[7, 12, 17, 22], [5, 9, 14, 20], [4, 11, 16, 23], [6, 10, 15, 21]];
 
 type Sines = [[u32; 16]; 4];
 
-/// What each step adds: the first 32 bits behind the point of the sines of 1 to 64.
+/// The additive constants: the first 32 fractional bits of `abs(sin(i))` for `i` in 1..=64.
 const SINES: Sines = [
     [
         0xD76A_A478,
@@ -90,15 +90,14 @@ const SINES: Sines = [
     ],
 ];
 
-/// One step: what the first word becomes. Each step waits for `b`, which the one before has made, so all that can be done without it is
-/// done first.
+/// Computes the new `a`. `b` comes from the previous step, so everything that does not depend on it is computed first.
 #[inline(always)]
 fn step(round: usize, step: usize, [a, b, c, d]: [u32; 4], message: &[u32; 16], sines: &Sines) -> u32 {
     let word = [step, 5 * step + 1, 3 * step + 5, 7 * step][round];
     let early = message[word % 16].wrapping_add(sines[round][step]).wrapping_add(a);
     let sum = match round {
         0 => early.wrapping_add(d ^ (b & (c ^ d))),
-        // The two halves have no bit in common, so they may be added one by one.
+        // The two terms have no bits in common, so they can be added separately.
         1 => early.wrapping_add(c & !d).wrapping_add(b & d),
         2 => early.wrapping_add(b ^ (c ^ d)),
         _ => early.wrapping_add(c ^ (b | !d)),
@@ -106,7 +105,7 @@ fn step(round: usize, step: usize, [a, b, c, d]: [u32; 4], message: &[u32; 16], 
     sum.rotate_left(ROTATIONS[round][step % 4]).wrapping_add(b)
 }
 
-/// Four steps after which the words are at their places again.
+/// Runs groups of four steps, after each of which the state words are back in their original order.
 macro_rules! steps {
     ($round:literal, $words:ident, $message:ident, $sines:ident: $($at:literal)*) => {$({
         let [a, b, c, d] = $words;
@@ -118,7 +117,7 @@ macro_rules! steps {
     })*};
 }
 
-/// The words of a block of each stream, by their place in the block.
+/// Returns, for each word position, that word of every block.
 fn words_of<const L: usize>(blocks: [&Block; L]) -> [Lanes<L>; 16] {
     let mut message = [Lanes([0; L]); 16];
     for (quarter, message) in message.as_chunks_mut::<4>().0.iter_mut().enumerate() {
@@ -131,12 +130,12 @@ fn words_of<const L: usize>(blocks: [&Block; L]) -> [Lanes<L>; 16] {
     message
 }
 
-/// Takes streams through as many blocks each.
+/// Compresses the same number of blocks for each stream.
 pub fn compress_lanes<const L: usize>(states: [Lanes<L>; 4], runs: [&[Block]; L]) -> [Lanes<L>; 4] {
     through(states, runs, words_of)
 }
 
-/// The same for eight, which need vectors of their own to be worth it.
+/// The same for eight streams, which is only worthwhile with 256-bit vectors.
 #[multiversion(targets("x86_64+avx2+avx512f+avx512vl", "x86_64+avx2"))]
 pub fn compress_eight_lanes(states: [Lanes<8>; 4], runs: [&[Block]; 8]) -> [Lanes<8>; 4] {
     match_target! {
@@ -151,11 +150,11 @@ fn through<const L: usize>(
     runs: [&[Block]; L],
     words_of: impl Fn([&Block; L]) -> [Lanes<L>; 16],
 ) -> [Lanes<L>; 4] {
-    // The compiler adds what it knows to be constant last, where every step would wait for it.
+    // The compiler would add known constants last, which puts them on the critical path of every step.
     let sines = &std::hint::black_box(SINES);
     for at in 0..runs[0].len() {
         let messages = words_of(runs.map(|run| &run[at]));
-        // This is the loop that becomes vector code.
+        // The compiler vectorizes this loop.
         for lane in 0..L {
             let mut message = [0; 16];
             for (word, of_each) in message.iter_mut().zip(&messages) {

@@ -14,19 +14,18 @@ use bytes::Bytes;
 
 use self::compress::{Lanes, compress_eight_lanes, compress_lanes};
 
-/// As many streams go in step on every machine.
+/// The number of lanes on any CPU.
 const LANES: usize = 4;
 
-/// As many go in step at most.
+/// The number of lanes with AVX2.
 const LANES_MAX: usize = 8;
 
 /// The size of an MD5 block.
 pub const BLOCK_BYTES: usize = 64;
 
-/// A block of a stream.
 pub type Block = [u8; BLOCK_BYTES];
 
-/// As many streams go in step here.
+/// The number of streams that this CPU hashes in parallel.
 pub fn lanes() -> usize {
     #[cfg(target_arch = "x86_64")]
     if std::arch::is_x86_feature_detected!("avx2") {
@@ -35,15 +34,15 @@ pub fn lanes() -> usize {
     LANES
 }
 
-/// What MD5 begins with.
+/// The initial state, from RFC 1321.
 const BEGIN: [u32; 4] = [0x6745_2301, 0xEFCD_AB89, 0x98BA_DCFE, 0x1032_5476];
 
-/// The MD5 of what came so far.
+/// An incremental MD5 hasher.
 #[derive(Debug, Clone)]
 pub struct Md5 {
     state: [u32; 4],
     length: u64,
-    /// What does not fill a block yet: the first bytes of this, as many as the length says.
+    /// The incomplete last block. Its first `length % BLOCK_BYTES` bytes are valid.
     begun: Block,
 }
 
@@ -60,7 +59,7 @@ impl Md5 {
         Self { length: u64::MAX - 63, ..Self::default() }
     }
 
-    /// The next bytes.
+    /// Hashes the next bytes.
     pub fn update(&mut self, bytes: &[u8]) {
         let (blocks, rest) = self.align(bytes).as_chunks();
         compress(&mut self.state, blocks);
@@ -68,10 +67,10 @@ impl Md5 {
         self.begin(rest);
     }
 
-    /// The end.
+    /// Returns the digest.
     pub fn finish(mut self) -> [u8; 16] {
         let (bits, begun) = (self.length.wrapping_mul(8), self.begun_bytes());
-        // A one bit, zeros up to eight bytes before a block's end, and there the length.
+        // Padding: a one bit, zeros, and the length in the last eight bytes of a block.
         let mut tail = [0; 2 * BLOCK_BYTES];
         tail[..begun].copy_from_slice(&self.begun[..begun]);
         tail[begun] = 0x80;
@@ -89,7 +88,7 @@ impl Md5 {
         (self.length % BLOCK_BYTES as u64) as usize
     }
 
-    /// Fills up the block that has begun; what is left of the bytes begins with a block of its own, unless nothing is left.
+    /// Completes the buffered partial block from `bytes` and returns the rest, which is block-aligned or empty.
     pub fn align<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
         let begun = self.begun_bytes();
         if begun == 0 {
@@ -104,28 +103,28 @@ impl Md5 {
         rest
     }
 
-    /// Keeps what does not fill a block.
+    /// Buffers a partial block.
     fn begin(&mut self, rest: &[u8]) {
         if rest.is_empty() {
             return;
         }
-        assert!(self.begun_bytes() == 0 && rest.len() < BLOCK_BYTES, "whole blocks were taken before");
+        assert!(self.begun_bytes() == 0 && rest.len() < BLOCK_BYTES, "whole blocks have been consumed");
         self.begun[..rest.len()].copy_from_slice(rest);
         self.length += rest.len() as u64;
     }
 }
 
-/// Takes one stream through blocks.
+/// Compresses blocks of a single stream.
 fn compress(state: &mut [u32; 4], blocks: &[Block]) {
     *state = compress_lanes(state.map(|word| Lanes([word])), [blocks]).map(|Lanes([word])| word);
 }
 
-/// The MD5 of each of several bodies, as many in step as there are lanes.
+/// Computes the MD5 of each body, hashing [`lanes`] bodies at a time.
 pub fn digest_all(bodies: &[Bytes]) -> Vec<[u8; 16]> {
     bodies.chunks(lanes()).flat_map(of_few).collect()
 }
 
-/// The same of no more than there are lanes. All are at the same block until the shortest of them ends.
+/// Hashes at most [`lanes`] bodies in lockstep. A body drops out when its whole blocks are exhausted.
 fn of_few(bodies: &[Bytes]) -> Vec<[u8; 16]> {
     let mut streams = vec![Md5::default(); bodies.len()];
     let mut at = 0;
@@ -147,29 +146,29 @@ fn of_few(bodies: &[Bytes]) -> Vec<[u8; 16]> {
     ended.collect()
 }
 
-/// Takes streams further in step: each by its own blocks, all by as many. None of them may have begun a block.
+/// Hashes several streams in lockstep. All must be block-aligned and have the same number of blocks.
 pub fn advance(streams: &mut [(&mut Md5, &[Block])]) {
     match streams {
         [] => {}
         [(alone, run)] => {
-            assert_eq!(alone.begun_bytes(), 0, "streams in step are aligned to blocks");
+            assert_eq!(alone.begun_bytes(), 0, "streams are block-aligned");
             compress(&mut alone.state, run);
             alone.length += (run.len() * BLOCK_BYTES) as u64;
         }
-        // A lane that nobody needs costs nothing beside one more that is needed.
+        // Unused lanes cost nothing extra.
         _ if lanes() == LANES_MAX => advance_in::<LANES_MAX>(streams, compress_eight_lanes),
         _ => advance_in::<LANES>(streams, compress_lanes),
     }
 }
 
-/// What takes states through blocks.
+/// A compression function for `L` lanes.
 type Steps<const L: usize> = fn([Lanes<L>; 4], [&[Block]; L]) -> [Lanes<L>; 4];
 
 fn advance_in<const L: usize>(streams: &mut [(&mut Md5, &[Block])], steps: Steps<L>) {
     let first = streams[0].1;
     assert!(streams.len() <= L, "a lane for each stream");
-    assert!(streams.iter().all(|(_, run)| run.len() == first.len()), "streams in step take as many blocks");
-    assert!(streams.iter().all(|(stream, _)| stream.begun_bytes() == 0), "streams in step are aligned to blocks");
+    assert!(streams.iter().all(|(_, run)| run.len() == first.len()), "all streams have the same number of blocks");
+    assert!(streams.iter().all(|(stream, _)| stream.begun_bytes() == 0), "streams are block-aligned");
     let (mut states, mut runs) = ([[0; L]; 4], [first; L]);
     for (lane, (stream, run)) in streams.iter().enumerate() {
         runs[lane] = run;
@@ -196,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn every_length_around_a_block_is_hashed_as_others_do() {
+    fn lengths_around_block_boundaries_match_reference() {
         let bytes: Vec<u8> = (0..300u16).map(|at| (at * 7) as u8).collect();
         for length in 0..bytes.len() {
             let mut md5 = Md5::default();
@@ -206,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_take_the_same_steps_in_any_number_on_any_machine() {
+    fn all_lane_widths_agree() {
         let runs: [Vec<Block>; LANES_MAX] = std::array::from_fn(|lane| {
             (0..5).map(|at| std::array::from_fn(|byte| (lane * 31 + at * 7 + byte) as u8)).collect()
         });
@@ -217,7 +216,7 @@ mod tests {
         for words in [compress_eight_lanes(eight, runs), compress_lanes(eight, runs)] {
             (0..LANES_MAX).for_each(|lane| assert_eq!(words.map(|word| word.0[lane]), of(lane)));
         }
-        let four = compress_lanes(BEGIN.map(|word| Lanes([word; LANES])), *runs.first_chunk().expect("there are more"));
+        let four = compress_lanes(BEGIN.map(|word| Lanes([word; LANES])), *runs.first_chunk().expect("LANES is at most LANES_MAX"));
         (0..LANES).for_each(|lane| assert_eq!(four.map(|word| word.0[lane]), of(lane)));
         let mut state = BEGIN;
         compress(&mut state, runs[3]);
@@ -226,7 +225,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_cut_gives_the_same_digest(bytes in prop::collection::vec(any::<u8>(), 0..2000), cuts in prop::collection::vec(0usize..300, 0..20)) {
+        fn split_updates_match_reference(bytes in prop::collection::vec(any::<u8>(), 0..2000), cuts in prop::collection::vec(0usize..300, 0..20)) {
             let (mut md5, mut rest) = (Md5::default(), &bytes[..]);
             for cut in cuts {
                 let (now, later) = rest.split_at(cut.min(rest.len()));
@@ -238,7 +237,7 @@ mod tests {
         }
 
         #[test]
-        fn bodies_of_any_lengths_are_hashed_in_step(lengths in prop::collection::vec(0usize..400, 0..20)) {
+        fn digest_all_matches_reference(lengths in prop::collection::vec(0usize..400, 0..20)) {
             let body = |length: &usize| (0..*length).map(|at| (at * 7 + length) as u8).collect::<Bytes>();
             let bodies: Vec<Bytes> = lengths.iter().map(body).collect();
             let expected: Vec<[u8; 16]> = bodies.iter().map(|body| reference(body)).collect();
@@ -246,7 +245,7 @@ mod tests {
         }
 
         #[test]
-        fn streams_in_step_do_not_touch_one_another(
+        fn lanes_are_independent(
             seeds in prop::collection::vec(any::<u8>(), 1..=LANES_MAX), first in 0usize..4, second in 0usize..9,
         ) {
             let length = (first + second) * BLOCK_BYTES;

@@ -1,66 +1,64 @@
-//! Who is likely to come soon. Pure.
+//! Adaptive linger: how long a flush waits for more writes, based on the size of the previous batch.
 //!
-//! Clients that wait for their answers come back with the next object, one after the other. If the first of them left at once, and
-//! the next few, each would cost the disks as much as all together, and the rest would wait behind them. So a flush that follows a
-//! crowd waits for as many, for about as long as one flush more would take. Where they do not come, because they are far away or
-//! have other things to do, it is tried ever more seldom. See `docs/adr/optimizations.md#0054-response-batching-and-adaptive-linger`.
+//! Closed-loop clients send their next object shortly after each response. Flushing the first few at once would cost as
+//! many syncs as a full batch and delay the rest. So the flush after a large batch waits for as many writers, for about
+//! the duration of one flush. If they do not return in time, lingering backs off exponentially. See ADR 0054.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Fewer are not waited for.
+/// The packer does not linger after a smaller batch.
 const CROWD_MIN: usize = 4;
 
-/// So many objects, or bytes, are worth their syncs. Who comes behind them gathers while they are written.
+/// A batch with this many objects, or bytes, amortizes its syncs and stops lingering.
 const OBJECTS_ENOUGH: usize = 128;
 const BYTES_ENOUGH: usize = 512 * 1024;
 
-/// How long a crowd is waited for, however slow the disks are. Timers add up to a millisecond or two.
+/// The longest linger, however slow the drives are. Timer granularity adds a millisecond or two.
 const PATIENCE_MAX: Duration = Duration::from_millis(16);
 
-/// Each wait in vain doubles the flushes up to the next one, so many times at most.
+/// Each unsuccessful linger doubles the number of flushes until the next attempt, up to this exponent.
 const DOUBTS_MAX: u32 = 6;
 
-/// What a packer knows of its clients.
+/// The linger state of one packer.
 #[derive(Debug, Default)]
 pub struct AdaptiveLinger {
-    /// How many wait for an answer.
+    /// Writers that are waiting for a result.
     waiting: usize,
     crowd: Option<ExpectedBatch>,
-    /// How often more it has waited in vain than not.
+    /// The backoff exponent: raised by an unsuccessful linger and lowered by a successful one.
     doubts: u32,
-    /// Behind so many crowds nobody is expected.
+    /// How many more large batches pass without lingering.
     passes: u32,
 }
 
-/// Those who waited for an answer a moment ago.
+/// The writers that the previous flush released and that are expected to write again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExpectedBatch {
     size: usize,
-    /// Until when they are waited for.
+    /// The end of the linger.
     pub until: Instant,
 }
 
 impl ExpectedBatch {
-    /// Whether so many objects and bytes are all of it, or enough.
+    /// Whether a batch of this size should stop lingering.
     pub fn is_complete(self, objects: usize, bytes: usize) -> bool {
         objects >= self.size.min(OBJECTS_ENOUGH) || bytes >= BYTES_ENOUGH
     }
 }
 
 impl AdaptiveLinger {
-    /// One more waits.
     pub fn writer_arrived(&mut self) {
         self.waiting += 1;
     }
 
-    /// One has his answer, or has given it up.
     pub fn writer_left(&mut self) {
         self.waiting -= 1;
     }
 
-    /// A flush is about to be answered. Those of other flushes count too, so that a crowd that fell apart comes together again.
+    /// Records a flush before its results are sent. Writers of other flushes count too, so that a split batch merges
+    /// again.
     pub fn record_flush(&mut self, began: Instant, now: Instant) {
         if self.waiting < CROWD_MIN {
             return;
@@ -73,20 +71,20 @@ impl AdaptiveLinger {
         }
     }
 
-    /// Whether the next flush may have somebody to wait for.
+    /// Whether the next flush would linger.
     pub fn expects_more(&self, now: Instant) -> bool {
         self.crowd.is_some_and(|crowd| now < crowd.until)
     }
 
-    /// Whom it waits for. No other flush does.
+    /// Takes the expected batch, so that only one flush lingers for it.
     pub fn take(&mut self, now: Instant) -> Option<ExpectedBatch> {
         self.crowd.take().filter(|crowd| now < crowd.until)
     }
 
-    /// It has waited.
+    /// Records whether a linger filled its batch.
     pub fn record_wait(&mut self, came_back: bool) {
         if came_back {
-            // Who was answered meanwhile is among them.
+            // Writers that were released during the linger are already in this batch.
             self.crowd = None;
             self.doubts = self.doubts.saturating_sub(1);
         } else {
@@ -102,7 +100,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Who is expected behind a flush that took so long, for which so many waited.
+    /// Simulates a flush with this many writers and this duration, and returns the expected batch.
     fn behind(expected: &mut AdaptiveLinger, clients: usize, took: Duration, now: Instant) -> Option<ExpectedBatch> {
         (0..clients).for_each(|_| expected.writer_arrived());
         expected.record_flush(now - took, now);
@@ -112,23 +110,23 @@ mod tests {
     }
 
     #[test]
-    fn a_crowd_is_waited_for_as_long_as_its_flush_took_within_a_bound_and_a_few_are_not() {
+    fn linger_follows_large_batch_for_bounded_flush_duration() {
         let (mut expected, now) = (AdaptiveLinger::default(), Instant::now());
         assert_eq!(behind(&mut expected, CROWD_MIN - 1, MS, now), None);
         assert_eq!(behind(&mut expected, 10, MS, now), Some(ExpectedBatch { size: 10, until: now + MS }));
-        assert_eq!(expected.take(now), None, "by one flush");
+        assert_eq!(expected.take(now), None, "only one flush lingers");
         assert_eq!(behind(&mut expected, 10, 500 * MS, now).unwrap().until, now + PATIENCE_MAX);
     }
 
     #[test]
-    fn what_is_worth_its_syncs_waits_for_nobody_more() {
+    fn sufficient_batch_stops_lingering() {
         let of = |size| ExpectedBatch { size, until: Instant::now() };
         assert!(!of(10).is_complete(9, 9) && of(10).is_complete(10, 10));
         assert!(of(1000).is_complete(OBJECTS_ENOUGH, 1000) && of(1000).is_complete(1, BYTES_ENOUGH));
     }
 
     #[test]
-    fn those_who_do_not_come_back_are_seldom_waited_for_until_they_do() {
+    fn linger_backs_off_until_writers_return() {
         let (mut expected, now) = (AdaptiveLinger::default(), Instant::now());
         let mut waits = |flushes: usize, come_back| {
             let waited = |_| behind(&mut expected, 10, MS, now).map(|_| expected.record_wait(come_back));

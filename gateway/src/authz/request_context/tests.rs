@@ -47,7 +47,7 @@ fn malformed_policy_is_rejected() {
     for (part, wrong) in [
         (r#""Allow""#, r#""Maybe""#),
         (r#""Principal""#, r#""NotPrincipal""#),
-        (r#""Principal": "*""#, r#""Principal": "nobody""#),
+        (r#""Principal": "*""#, r#""Principal": "invalid""#),
         (r#""Principal": "*""#, r#""Principal": {"AWS": "arn:aws:iam::1:user/*"}"#),
         (r#""Principal": "*""#, r#""Principal": {"Service": "x"}"#),
         (r#""Principal": "*", "#, ""),

@@ -1,19 +1,19 @@
-//! Until when a certificate is valid, which a person has to be told in time. Nothing else of it is looked at here: what it is worth, those
-//! judge that it is shown to.
+//! Reads the expiry time of a certificate, so that operators can be warned in time. Validating the certificate is up to
+//! clients.
 //!
 //! ```text
-//! certificate { to be signed { [version], serial number, algorithm, issuer, validity { from, until }, ... }, ... }
+//! Certificate { tbsCertificate { [version], serialNumber, signature, issuer, validity { notBefore, notAfter }, ... }, ... }
 //! ```
 
 use cairn_core::WallTime;
 use time::{Date, Month};
 
-/// Tags of DER: a version, which the oldest certificates lack; moments with two digits for the year, and with four.
+/// DER tags: the optional version field, and times with two-digit and four-digit years.
 const VERSION: u8 = 0xa0;
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
 
-/// The last moment; none where this is no certificate.
+/// Returns `notAfter`, or `None` if the certificate is malformed.
 pub(super) fn valid_until(certificate: &[u8]) -> Option<WallTime> {
     let (_, certificate, _) = take(certificate)?;
     let (_, mut fields, _) = take(certificate)?;
@@ -27,7 +27,7 @@ pub(super) fn valid_until(certificate: &[u8]) -> Option<WallTime> {
     moment(kind, until)
 }
 
-/// A value: its tag, what is in it, and what is behind it.
+/// Splits off one DER value. Returns its tag, its content and the remaining bytes.
 fn take(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (&tag, rest) = bytes.split_first()?;
     let (&first, rest) = rest.split_first()?;
@@ -46,7 +46,7 @@ fn moment(kind: u8, text: &[u8]) -> Option<WallTime> {
     let two = |at: usize| -> Option<u8> { std::str::from_utf8(text.get(at..at + 2)?).ok()?.parse().ok() };
     let (year, at) = match kind {
         UTC_TIME => {
-            // As the standard has it: 50 is 1950, and 49 is 2049.
+            // RFC 5280: 50 means 1950, and 49 means 2049.
             let short = i32::from(two(0)?);
             (short + if short < 50 { 2000 } else { 1900 }, 2)
         }
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_certificate_is_found_in_both_of_its_forms() {
+    fn expiry_is_parsed_in_both_time_formats() {
         for ((year, month, day), seconds) in
             [((2024, 2, 29), 1_709_164_800), ((2049, 12, 31), 2_524_521_600), ((2050, 1, 1), 2_524_608_000)]
         {
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_certificate_has_no_end() {
+    fn malformed_certificate_has_no_expiry() {
         let whole = until(2030, 1, 1);
         for length in 0..whole.len() {
             assert_eq!(valid_until(&whole[..length]), None, "{length}");

@@ -1,12 +1,12 @@
-//! The read-only diagnostic requests that are served without a quorum.
+//! The read-only diagnostic requests that are served without a quorum (ADR 0060).
 //!
 //! ```text
 //! GET status | nodes | raft -> root key in the local rows? -- yes -> quorum? -- yes -> the normal path, which authenticates again
 //!                                         |                             +------ no --> 503 with a report from local state
 //!                                         +-- no -> quorum? yes: the normal path; no: 403
 //! ```
-//! This is the only place where rows of unbounded age authenticate a request, and the only thing that it can return is the report.
-//! See `docs/adr/0060-diagnostics-without-a-quorum.md`.
+//! This is the only place where rows of unbounded age authenticate a request, and the only thing that it can return is
+//! the report.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,7 +98,8 @@ pub fn authenticate(
 pub fn denied() -> HttpResponse {
     response::from_error(s3_error!(
         AccessDenied,
-        "The administration is for root keys. The key was checked against this node's local state, which may be stale."
+        "The admin API requires a root access key. The key was checked against this node's local state, \
+         which may be stale."
     ))
 }
 

@@ -1,13 +1,14 @@
-//! Users: made, listed and removed by whoever holds a root key. A user is one access key, for now; what it may do is what
-//! buckets let it do.
+//! User management in the admin API. A user is currently one access key, and bucket policies and ACLs determine its
+//! permissions.
 //!
 //! ```text
-//! POST   /.cairn/v1/users        -> 201 {"id", "access_key", "secret_key"}: the only time the secret is told
+//! POST   /.cairn/v1/users        -> 201 {"id", "access_key", "secret_key"}: the only time the secret is returned
 //! GET    /.cairn/v1/users        -> 200 [{"id", "access_key"}]
 //! POST   /.cairn/v1/users/KEY    -> 201, the same with a new secret for an existing user
 //! DELETE /.cairn/v1/users/KEY    -> 204; what the user owns stays
 //! ```
-//! A key that cannot be decrypted is listed with `"undecryptable": true`. Such a root key is listed too, and can be removed.
+//! A key that cannot be decrypted is listed with `"undecryptable": true`. Such a root key is listed too, and can be
+//! removed.
 
 use core::ops::ControlFlow;
 use std::sync::Arc;
@@ -26,18 +27,15 @@ use http::{Method, StatusCode};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-/// The most users in one answer.
+/// The maximum number of users in a listing.
 const LISTED_MAX: usize = 10_000;
 
-/// Makes, lists and removes users.
+/// Creates, lists and removes users.
 pub struct Users {
-    /// Which cluster they are of.
     pub cluster: ClusterId,
-    /// Where they stand.
     pub client: Client,
-    /// What seals their secrets.
+    /// Encrypts secret keys.
     pub sealer: SecretCipher,
-    /// What their keys are drawn from.
     pub entropy: Arc<dyn Entropy>,
 }
 
@@ -47,7 +45,7 @@ impl core::fmt::Debug for Users {
     }
 }
 
-/// A user as it is told.
+/// A user in a response.
 #[derive(Debug, Serialize)]
 struct Told<'a> {
     id: String,
@@ -72,21 +70,21 @@ fn told(status: StatusCode, value: &impl Serialize) -> Answer {
     match serde_json::to_vec_pretty(value) {
         Ok(text) => (status, text.into()),
         Err(error) => {
-            tracing::error!(%error, "an answer could not be written as JSON");
+            tracing::error!(%error, "cannot serialize a response as JSON");
             (StatusCode::INTERNAL_SERVER_ERROR, Bytes::from_static(b"{\"error\": \"internal\"}"))
         }
     }
 }
 
 impl Users {
-    /// Answers one request. `key` is what follows `users/`.
+    /// Handles one request. `key` is what follows `users/`.
     pub async fn call(&self, method: &Method, key: &str) -> Answer {
         match (method, key) {
             (&Method::POST, "") => self.make().await,
             (&Method::POST, key) => self.reissue(key).await,
             (&Method::GET, "") => self.list().await,
             (&Method::DELETE, key) if !key.is_empty() => self.remove(key).await,
-            _ => told(StatusCode::NOT_FOUND, &serde_json::json!({ "error": "no such question about users" })),
+            _ => told(StatusCode::NOT_FOUND, &serde_json::json!({ "error": "unknown users endpoint" })),
         }
     }
 
@@ -133,7 +131,7 @@ impl Users {
                 let error = Refusal::InsufficientCapacity.to_string();
                 told(StatusCode::INSUFFICIENT_STORAGE, &serde_json::json!({ "error": error }))
             }
-            Ok(outcomes) => failed(format!("the key was not taken: {outcomes:?}")),
+            Ok(outcomes) => failed(format!("cannot store the access key: {outcomes:?}")),
             Err(error) => failed(error),
         }
     }
@@ -171,7 +169,7 @@ impl Users {
         }
         match self.client.propose(vec![Operation::RemoveAccessKey { id: key.to_owned() }]).await {
             Ok(outcomes) if outcomes == [Outcome::Done] => (StatusCode::NO_CONTENT, Bytes::new()),
-            Ok(outcomes) => failed(format!("the key was not removed: {outcomes:?}")),
+            Ok(outcomes) => failed(format!("cannot remove the access key: {outcomes:?}")),
             Err(error) => failed(error),
         }
     }

@@ -1,5 +1,5 @@
-//! `x-amz-*` headers: each must be one that the operation honours. Some may only have the value that they would have
-//! anyway; asking for anything else is answered aloud.
+//! Checks that the operation supports every `x-amz-*` header of a request. Some headers are supported only with their
+//! default value.
 
 use http::HeaderMap;
 use s3s::{S3Result, s3_error};
@@ -7,7 +7,7 @@ use s3s::{S3Result, s3_error};
 use crate::request::validate::operations::{BodyKind, OperationSpec};
 use crate::s3::sse::request::{KEY_ID_HEADER, METHOD_HEADER};
 
-/// Headers that every operation honours, or that say nothing about what is to be done. (`x-amz-cf-id` is CloudFront's name of a request.)
+/// Headers that every operation supports or that have no effect. `x-amz-cf-id` is CloudFront's request id.
 const OF_EVERYONE: &[&str] = &[
     "x-amz-api-version",
     "x-amz-cf-id",
@@ -17,11 +17,10 @@ const OF_EVERYONE: &[&str] = &[
     "x-amz-user-agent",
 ];
 
-/// Headers that say how a body is protected.
+/// Checksum headers that are allowed on any request with a body.
 const OF_BODIES: &[&str] = &["x-amz-sdk-checksum-algorithm", "x-amz-trailer"];
 
-/// Whether every header is honoured. Those of access control lists, and those that name an owner, are judged where it is
-/// judged who may do what.
+/// The values of ACL and expected-owner headers are checked during authorization.
 pub fn validate(shape: &OperationSpec, headers: &HeaderMap) -> S3Result<()> {
     for (name, value) in headers {
         let name = name.as_str();
@@ -32,7 +31,7 @@ pub fn validate(shape: &OperationSpec, headers: &HeaderMap) -> S3Result<()> {
             return Err(s3_error!(InvalidToken, "Session tokens are not implemented."));
         }
         if !is_honoured(shape, name) {
-            // As on AWS: how something is encrypted is said when it is made, and nowhere else.
+            // As on AWS, encryption can be specified only when an object is created.
             if matches!(name, METHOD_HEADER | KEY_ID_HEADER) {
                 return Err(s3_error!(InvalidArgument, "{name} header is not supported for this operation."));
             }
@@ -53,24 +52,24 @@ fn is_honoured(shape: &OperationSpec, name: &str) -> bool {
     OF_EVERYONE.contains(&name) || of_operation || of_body || of_object
 }
 
-/// Whether a header protects the body. Checksums of kinds that are not built are refused where they are read.
+/// Whether a header concerns the body's checksum. Unsupported algorithms are rejected when the header is parsed.
 fn is_of_bodies(name: &str) -> bool {
     let checksum = name.strip_prefix("x-amz-checksum-").is_some_and(|kind| !matches!(kind, "mode" | "type"));
     checksum || OF_BODIES.contains(&name)
 }
 
-/// Headers that may only have the value that they have by default.
+/// Rejects non-default values of headers that are supported only with their default.
 fn judge_value(shape: &OperationSpec, name: &str, value: &str) -> S3Result<()> {
     let default = match name {
-        // An object that comes in one piece has no parts whose checksums could be summed. Of a part it says what was said of its
-        // upload, and its own checksum is the same either way.
+        // A single-part object cannot have a composite checksum. On a part, this header repeats the upload's setting
+        // and does not affect the part's checksum.
         "x-amz-checksum-type" if shape.body == BodyKind::Object => value == "FULL_OBJECT",
-        // The SDK for C++, and so Arrow, names the version of S3's API, of which there is one.
+        // The C++ SDK, and therefore Arrow, sends the only S3 API version that exists.
         "x-amz-api-version" => value == "2006-03-01",
         "x-amz-request-payer" => value == "requester",
-        // There are no annotations: to copy them all and to copy none is the same.
+        // Objects have no annotations, so both directives are equivalent.
         "x-amz-object-annotation-directive" => matches!(value, "COPY" | "EXCLUDE"),
-        // Nothing is archived here, so there is nothing to be said of what is restored.
+        // Objects are never archived, so there is no restore status to report.
         "x-amz-optional-object-attributes" => value == "RestoreStatus",
         "x-amz-transition-default-minimum-object-size" => value == "all_storage_classes_128K",
         "x-amz-checksum-mode" => value.eq_ignore_ascii_case("enabled"),
@@ -94,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_for_and_not_built_is_refused() {
+    fn unsupported_headers_are_rejected() {
         for (operation, name, value) in [
             ("PutObject", "x-amz-server-side-encryption-context", "e30="),
             ("UploadPart", "x-amz-server-side-encryption-bucket-key-enabled", "true"),
@@ -125,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn default_values_and_honoured_headers_pass() {
+    fn supported_headers_and_default_values_pass() {
         for (operation, name, value) in [
             ("PutObject", "x-amz-acl", "public-read"),
             ("PutObject", METHOD_HEADER, "AES256"),

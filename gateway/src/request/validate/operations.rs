@@ -1,5 +1,5 @@
-//! The operations that are built, with the parameters and headers that each of them honours. What does not stand here
-//! does not happen.
+//! The table of supported operations, with the parameters and headers that each accepts. Anything not listed is
+//! rejected.
 
 use cairn_core::units::{KIB, MIB};
 use cairn_objects::checksum::ExpectedDigests;
@@ -9,37 +9,36 @@ use s3s::{S3Result, s3_error};
 use crate::protocol::checksum_headers;
 use crate::s3::bucket::unsupported;
 
-/// What an operation's body is.
+/// The kind of request body that an operation takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BodyKind {
-    /// It has none; one that is sent is not read.
+    /// No body. If one is sent, it is not read.
     None,
-    /// A short XML document of at most so many bytes, whose digests are checked as it is read.
+    /// A short XML document, whose digests are verified as it is read.
     Xml {
-        /// How many bytes at most.
         bytes_max: u64,
     },
-    /// The bytes of an object, streamed.
+    /// Streamed object data.
     Object,
-    /// The bytes of a part of one, streamed. What is said of the object was said before.
+    /// Streamed data of one part. The object's attributes were set when the upload was created.
     Part,
 }
 
-/// One operation that is built.
+/// A supported operation.
 #[derive(Debug)]
 pub struct OperationSpec {
-    /// As s3s calls it.
+    /// Its name in s3s.
     pub name: &'static str,
-    /// The query parameters it honours, beside those of a signature.
+    /// The supported query parameters, in addition to those of a signature.
     pub query: &'static [&'static str],
-    /// The `x-amz-*` headers it honours, beside those that every operation does; `*` at the end stands for whatever follows.
+    /// The supported `x-amz-*` headers, in addition to the common ones. A trailing `*` matches any suffix.
     pub headers: &'static [&'static str],
-    /// What its body is.
     pub body: BodyKind,
 }
 
 impl OperationSpec {
-    /// What a request says about its body. Of a completion the checksums are those of the object that it makes.
+    /// The digests that the body must have. The checksum headers of CompleteMultipartUpload describe the object and not
+    /// the body.
     pub fn expected_digests(&self, headers: &HeaderMap) -> S3Result<ExpectedDigests> {
         match self.name {
             COMPLETE => checksum_headers::md5_only(headers),
@@ -47,7 +46,7 @@ impl OperationSpec {
         }
     }
 
-    /// The memory that an XML body of so many bytes takes: the document, and what it is parsed into.
+    /// The memory needed to hold and parse an XML body of this size.
     pub fn parse_memory(&self, bytes: u64) -> u64 {
         match self.name {
             COMPLETE => COMPLETE_MEMORY_FACTOR * bytes,
@@ -121,7 +120,7 @@ const DOCUMENT: BodyKind = BodyKind::Xml { bytes_max: 64 * KIB };
 /// 10,000 parts, each a number, a tag and a checksum, with the elements around them and room for spaces.
 const COMPLETE_BYTES_MAX: u64 = 3 * MIB;
 
-/// s3s makes 280 bytes of a part, and doubles its list of them as it grows, whatever a part says. The shortest has seven.
+/// s3s needs 280 bytes per part, in a `Vec` that doubles as it grows. The shortest part element has seven bytes.
 const COMPLETE_MEMORY_FACTOR: u64 = 2 * 280 / 7;
 
 const CREATE_UPLOAD_HEADERS: &[&str] = &[
@@ -161,7 +160,7 @@ const LIST_UPLOADS: &[&str] =
 const DELETE_OBJECTS_BYTES_MAX: u64 = 8 * MIB;
 
 const OPERATIONS: &[OperationSpec] = &[
-    // They are searched in this order: first what most requests are.
+    // Searched linearly, so the most frequent operations come first.
     OperationSpec { name: "GetObject", query: READ, headers: READ_HEADERS, body: BodyKind::None },
     OperationSpec { name: "HeadObject", query: READ, headers: READ_HEADERS, body: BodyKind::None },
     OperationSpec {
@@ -417,12 +416,12 @@ const OPERATIONS: &[OperationSpec] = &[
     },
 ];
 
-/// The names of all operations that are built.
+/// The names of all supported operations.
 pub fn names() -> impl Iterator<Item = &'static str> {
     OPERATIONS.iter().chain(UNSUPPORTED_CONFIGURATIONS).map(|shape| shape.name)
 }
 
-/// The shape of an operation, or the answer that it is not built.
+/// Looks up an operation. Fails with NotImplemented if it is not supported.
 pub fn find(name: &str) -> S3Result<&'static OperationSpec> {
     OPERATIONS
         .iter()
@@ -431,22 +430,22 @@ pub fn find(name: &str) -> S3Result<&'static OperationSpec> {
         .ok_or_else(|| s3_error!(NotImplemented, "The operation {name} is not implemented."))
 }
 
-macro_rules! shapes {
-    ($($name:literal [$($query:literal),*] $body:expr, $method:ident($input:ident) -> $output:ident = $answer:expr;)*) => {
-        /// The shapes of these operations.
+macro_rules! specs {
+    ($($name:literal [$($query:literal),*] $body:expr, $method:ident($input:ident) -> $output:ident = $response:expr;)*) => {
+        /// The operations on bucket configurations that are not implemented.
         const UNSUPPORTED_CONFIGURATIONS: &[OperationSpec] =
             &[$(OperationSpec { name: $name, query: &[$($query),*], headers: &["x-amz-request-payer"], body: $body }),*];
     };
 }
 
-unsupported::table!(shapes);
+unsupported::table!(specs);
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::authz::requirements;
 
     #[test]
-    fn what_is_not_built_says_so() {
+    fn unsupported_operation_is_not_implemented() {
         assert_eq!(find("GetObject").unwrap().name, "GetObject");
         for name in ["CreateSession", "RenameObject", "RestoreObject", "PutBucketReplication", ""] {
             assert_eq!(find(name).unwrap_err().code().as_str(), "NotImplemented", "{name}");
@@ -454,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_parts_is_reserved_for() {
+    fn memory_factor_covers_parsed_parts() {
         let part = size_of::<s3s::dto::CompletedPart>() as u64;
         assert!(2 * part <= COMPLETE_MEMORY_FACTOR * "<Part/>".len() as u64, "{part} bytes");
     }
@@ -462,13 +461,13 @@ mod tests {
     #[test]
     fn every_supported_operation_has_a_requirement() {
         for name in names() {
-            assert!(requirements::for_operation(name).is_some(), "{name} would be for root alone");
+            assert!(requirements::for_operation(name).is_some(), "{name} would be restricted to root");
         }
         assert_eq!(requirements::for_operation("MadeUp"), None);
     }
 
     #[test]
-    fn names_stand_once() {
+    fn operation_names_are_unique() {
         let all: Vec<_> = names().collect();
         for (at, name) in all.iter().enumerate() {
             assert!(!all[..at].contains(name), "{name}");

@@ -1,5 +1,5 @@
-//! Query parameters: each must be one that the operation honours, or part of a signature. A sub-resource that s3s does
-//! not know would otherwise reach the operation without it.
+//! Checks that the operation supports every query parameter. Otherwise, a request for a subresource that s3s does not
+//! know would run the plain operation.
 
 use s3s::{S3Result, s3_error};
 
@@ -19,9 +19,8 @@ const OF_SIGNATURES: &[&str] = &[
     "x-id",
 ];
 
-/// Parameters with which MinIO's clients ask every server for more than S3 tells, or for it in whatever order. No answer is wrong
-/// without them: what is told besides is missing in it for everyone to see, and those clients go on without, as with AWS, which
-/// passes them over.
+/// Extensions that MinIO clients send to every server. Like AWS, the gateway ignores them. The response is still
+/// correct, and those clients work without the extra data.
 const FOR_MORE: &[(&str, &str)] = &[
     ("GetBucketLifecycleConfiguration", "withUpdatedAt"),
     ("ListObjectVersions", "metadata"),
@@ -29,7 +28,6 @@ const FOR_MORE: &[(&str, &str)] = &[
     ("ListObjectsV2", "unsorted"),
 ];
 
-/// Whether every parameter is honoured.
 pub fn validate(shape: &OperationSpec, query: &str) -> S3Result<()> {
     for Pair { name, .. } in query_string::pairs(query)? {
         if name == "X-Amz-Security-Token" {
@@ -55,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn a_made_up_sub_resource_never_reaches_the_operation() {
+    fn unknown_subresource_is_rejected() {
         let not_implemented = Some("NotImplemented".to_owned());
         for (operation, query) in [
             ("DeleteBucket", "madeUp"),
@@ -73,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn honoured_parameters_and_signatures_pass() {
+    fn supported_and_signature_parameters_pass() {
         for (operation, query) in [
             ("DeleteBucket", ""),
             ("DeleteObjects", "delete="),

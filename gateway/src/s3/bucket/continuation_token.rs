@@ -1,7 +1,7 @@
-//! Continuation tokens: where a listing goes on, opaque to clients.
+//! Continuation tokens of listings, which are opaque to clients.
 //!
-//! A version and what was last shown, in base64. Nothing secret is in there, and a made-up one shows nothing that a
-//! `start-after` would not.
+//! A token is a format version and the last entry returned, in base64. It holds no secret, and a forged token reveals
+//! no more than `start-after` would.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -15,7 +15,6 @@ const KEY: u8 = b'k';
 const PREFIX: u8 = b'p';
 const BUCKET: u8 = b'b';
 
-/// A token for what follows.
 pub fn encode(start: &ListStart) -> String {
     match start {
         ListStart::Key(key) => write(KEY, key.as_ref()),
@@ -23,7 +22,6 @@ pub fn encode(start: &ListStart) -> String {
     }
 }
 
-/// What a token says.
 pub fn decode(token: &str) -> S3Result<ListStart> {
     match read(token)? {
         (KEY, key) => Ok(ListStart::Key(key)),
@@ -32,12 +30,10 @@ pub fn decode(token: &str) -> S3Result<ListStart> {
     }
 }
 
-/// A token for the buckets that follow.
 pub fn encode_bucket(name: &BucketName) -> String {
     write(BUCKET, name.as_str())
 }
 
-/// What a token of a list of buckets says.
 pub fn decode_bucket(token: &str) -> S3Result<BucketName> {
     match read(token)? {
         (BUCKET, name) => BucketName::new(name).map_err(|_| foreign()),
@@ -71,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_come_back_and_foreign_ones_are_refused() {
+    fn tokens_round_trip_and_invalid_ones_are_rejected() {
         for start in [ListStart::Key("a/ä b".into()), ListStart::CommonPrefix("a/".into())] {
             let token = encode(&start);
             assert!(token.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_'), "{token}");

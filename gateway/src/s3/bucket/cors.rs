@@ -1,4 +1,4 @@
-//! Cross-origin rules of a bucket: put, told, taken away. What they do stands in [`crate::web::cors`].
+//! GetBucketCors and PutBucketCors. [`crate::web::cors`] applies the rules.
 
 use cairn_state_machine::rows::config::{BucketConfig, CONFIG_BYTES_MAX, ConfigKind};
 use cairn_state_machine::rows::cors::{CORS_RULES_MAX, CorsRule};
@@ -14,10 +14,9 @@ use crate::protocol::names;
 /// The methods that a rule may name.
 const METHODS: &[&str] = &["GET", "PUT", "POST", "DELETE", "HEAD"];
 
-/// The longest name of a rule: what S3 allows.
+/// The S3 limit for a rule id.
 const ID_BYTES_MAX: usize = 255;
 
-/// Says which rules a bucket has.
 pub fn get(decision: &Decision) -> Result<GetBucketCorsOutput, GatewayError> {
     match decision.config(ConfigKind::Cors)? {
         Some(BucketConfig::Cors(rules)) => {
@@ -27,7 +26,6 @@ pub fn get(decision: &Decision) -> Result<GetBucketCorsOutput, GatewayError> {
     }
 }
 
-/// Gives a bucket these rules and no others.
 pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketCorsInput) -> Result<(), GatewayError> {
     let rules = input.cors_configuration.cors_rules;
     if rules.is_empty() || rules.len() > CORS_RULES_MAX {
@@ -35,7 +33,7 @@ pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketCorsInput) -> 
     }
     let rules = rules.into_iter().map(understood).collect::<S3Result<Vec<_>>>()?;
     if rules.iter().map(CorsRule::weight).sum::<usize>() > CONFIG_BYTES_MAX - 64 {
-        return Err(s3_error!(InvalidRequest, "The CORS configuration has more than 64 KiB.").into());
+        return Err(s3_error!(InvalidRequest, "The CORS configuration exceeds 64 KiB.").into());
     }
     authorized.put_config(BucketConfig::Cors(rules)).await
 }
@@ -52,7 +50,7 @@ fn shown(rule: CorsRule) -> CORSRule {
     }
 }
 
-/// A rule, judged as a whole: whatever it says can be said to a browser later.
+/// Validates a rule, including that all of its values can later be sent in response headers.
 fn understood(rule: CORSRule) -> S3Result<CorsRule> {
     let CORSRule { allowed_headers, allowed_methods, allowed_origins, expose_headers, id, max_age_seconds } = rule;
     let (headers, exposed) = (allowed_headers.unwrap_or_default(), expose_headers.unwrap_or_default());
@@ -78,7 +76,7 @@ fn understood(rule: CORSRule) -> S3Result<CorsRule> {
         && headers.iter().all(|name| is_name(&name.replace('*', "x")))
         && exposed.iter().all(|name| is_name(name));
     if !sound {
-        return Err(s3_error!(InvalidRequest, "An origin or the name of a header cannot be sent as one."));
+        return Err(s3_error!(InvalidRequest, "A CORS rule contains an invalid origin or header name."));
     }
     let max_age_seconds = max_age_seconds.map(u32::try_from).transpose().map_err(|_| s3_error!(MalformedXML))?;
     Ok(CorsRule { id, origins: allowed_origins, methods: allowed_methods, headers, exposed, max_age_seconds })
@@ -101,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_kept_as_they_are_or_refused() {
+    fn valid_rules_round_trip_and_invalid_ones_are_rejected() {
         let sound = rule("https://*.example.org", "PUT", "x-amz-*", "ETag");
         assert_eq!(shown(understood(sound.clone()).unwrap()), sound);
         for (refused, code) in [

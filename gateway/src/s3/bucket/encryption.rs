@@ -1,4 +1,4 @@
-//! How new objects of a bucket are encrypted, unless their request says another way.
+//! The default encryption of a bucket: GetBucketEncryption and PutBucketEncryption.
 
 use cairn_objects::encryption::{AES256, KMS};
 use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
@@ -15,7 +15,6 @@ use crate::context::Context;
 use crate::protocol::error::GatewayError;
 use crate::s3::bucket::unsupported;
 
-/// Says how.
 pub fn get(decision: &Decision) -> Result<GetBucketEncryptionOutput, GatewayError> {
     match decision.config(ConfigKind::Encryption)? {
         Some(BucketConfig::Encryption(encryption)) => Ok(GetBucketEncryptionOutput {
@@ -31,21 +30,21 @@ pub fn get(decision: &Decision) -> Result<GetBucketEncryptionOutput, GatewayErro
     }
 }
 
-/// Has them encrypted like this from now on.
 pub async fn put(
     context: &Context,
     mut authorized: AuthorizedWrite,
     input: PutBucketEncryptionInput,
 ) -> Result<(), GatewayError> {
     let encryption = understood(input.server_side_encryption_configuration)?;
-    // Whether there is a key of that name is seen by whoever puts something, as on AWS. Without any nobody could.
+    // As on AWS, the key name is checked only when an object is written. Without any master key, every write would
+    // fail.
     context.objects.keys().first()?;
     authorized.put_config(BucketConfig::Encryption(encryption)).await
 }
 
 fn understood(sent: ServerSideEncryptionConfiguration) -> S3Result<DefaultEncryption> {
     let [rule] = <[ServerSideEncryptionRule; 1]>::try_from(sent.rules).map_err(|_| s3_error!(MalformedXML))?;
-    // Who blocks none asks for what is.
+    // Blocking no type is the default behavior.
     let blocked = rule.blocked_encryption_types.and_then(|blocked| blocked.encryption_type).unwrap_or_default();
     if blocked.iter().any(|kind| kind.as_str() != "NONE") {
         return Err(s3_error!(NotImplemented, "BlockedEncryptionTypes is not implemented."));
@@ -102,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_understood_is_shown_as_it_was_sent() {
+    fn valid_configuration_round_trips() {
         for sent in [rule(AES256, None), rule(KMS, None), rule(KMS, Some("alias/mine"))] {
             let understood = understood(ServerSideEncryptionConfiguration { rules: vec![sent.clone()] }).unwrap();
             assert!(understood.is_sound());

@@ -1,5 +1,5 @@
-//! Lifecycle rules of a bucket: put, told, taken away, and what they mean for an object, as answers say it. The repair daemon
-//! carries them out.
+//! The lifecycle configuration of a bucket, and the expiration headers derived from it. The repair daemon executes the
+//! rules.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use cairn_state_machine::rows::object::Attributes;
 use cairn_state_machine::{RowError, RowSource};
 use s3s::dto::{
     AbortIncompleteMultipartUpload, ExpirationStatus, GetBucketLifecycleConfigurationOutput, LifecycleExpiration,
-    LifecycleRule as SentRule, LifecycleRuleAndOperator, LifecycleRuleFilter, NoncurrentVersionExpiration,
+    LifecycleRule as S3Rule, LifecycleRuleAndOperator, LifecycleRuleFilter, NoncurrentVersionExpiration,
     PutBucketLifecycleConfigurationInput, PutBucketLifecycleConfigurationOutput, Tag, Timestamp,
     TransitionDefaultMinimumObjectSize,
 };
@@ -29,7 +29,7 @@ use crate::http::url_encoding;
 use crate::protocol::error::GatewayError;
 use crate::protocol::names;
 
-/// The longest name of a rule: what S3 allows.
+/// The S3 limit for a rule id.
 const ID_CHARS_MAX: usize = 255;
 
 const DAY_MILLIS: u64 = 24 * 3600 * 1000;
@@ -37,7 +37,6 @@ const DAY_MILLIS: u64 = 24 * 3600 * 1000;
 /// The longest period of a rule: about 2,700 years, so that every due date has a year of four digits.
 const DAYS_MAX: u32 = 1_000_000;
 
-/// Says which rules a bucket has.
 pub fn get(decision: &Decision) -> Result<GetBucketLifecycleConfigurationOutput, GatewayError> {
     let rules = rules(decision.view(), decision.bucket())?;
     if rules.is_empty() {
@@ -49,7 +48,6 @@ pub fn get(decision: &Decision) -> Result<GetBucketLifecycleConfigurationOutput,
     })
 }
 
-/// Gives a bucket these rules and no others.
 pub async fn put(
     mut authorized: AuthorizedWrite,
     input: PutBucketLifecycleConfigurationInput,
@@ -61,13 +59,13 @@ pub async fn put(
     let mut rules = sent.into_iter().map(understood).collect::<S3Result<Vec<_>>>()?;
     name_all(&mut rules)?;
     if rules.iter().map(LifecycleRule::weight).sum::<usize>() > CONFIG_BYTES_MAX - 64 {
-        return Err(s3_error!(InvalidRequest, "The lifecycle configuration has more than 64 KiB.").into());
+        return Err(s3_error!(InvalidRequest, "The lifecycle configuration exceeds 64 KiB.").into());
     }
     authorized.put_config(BucketConfig::Lifecycle(rules)).await?;
     Ok(PutBucketLifecycleConfigurationOutput { transition_default_minimum_object_size: Some(default_minimum()) })
 }
 
-/// Takes all rules away. That there are none is no error.
+/// Removes all rules. Succeeds if there are none.
 pub async fn delete(mut authorized: AuthorizedWrite) -> Result<(), GatewayError> {
     if authorized.peek().await?.config(ConfigKind::Lifecycle)?.is_none() {
         return Ok(());
@@ -75,7 +73,7 @@ pub async fn delete(mut authorized: AuthorizedWrite) -> Result<(), GatewayError>
     authorized.remove_config(ConfigKind::Lifecycle).await
 }
 
-/// Nothing is ever moved to another storage class, so AWS's own default is as true as anything.
+/// Transitions are not implemented, so AWS's default is reported.
 fn default_minimum() -> TransitionDefaultMinimumObjectSize {
     TransitionDefaultMinimumObjectSize::from_static(TransitionDefaultMinimumObjectSize::ALL_STORAGE_CLASSES_128K)
 }
@@ -88,7 +86,7 @@ fn rules(rows: &impl RowSource, bucket: BucketId) -> Result<Vec<LifecycleRule>, 
 }
 
 impl Context {
-    /// When the newest version of a key goes by itself, as `x-amz-expiration` says it.
+    /// The `x-amz-expiration` value for the current version of a key.
     pub fn expiration(
         &self,
         rows: &impl RowSource,
@@ -105,16 +103,16 @@ impl Context {
         }))
     }
 
-    /// The same of a version that was just made. It stands, whatever comes of this: what cannot be told now is left out, and
-    /// never makes an error of a write that has happened.
+    /// The `x-amz-expiration` value for a version that was just written. Errors only omit the header, because the write
+    /// has already succeeded.
     pub async fn new_object_expiration(&self, bucket: BucketId, key: &ObjectKey, version: VersionId) -> Option<String> {
         self.expiration_of_version(bucket, key, version).await.unwrap_or_else(|fault| {
-            tracing::debug!(%fault, "it is not told when a new version goes");
+            tracing::debug!(%fault, "cannot determine the expiration of a new version");
             None
         })
     }
 
-    /// What the version is stands in the rows, which are read only where there are rules.
+    /// Reads the version's row only if the bucket has rules.
     async fn expiration_of_version(
         &self,
         bucket: BucketId,
@@ -127,7 +125,7 @@ impl Context {
         }
         let mut row = query::version(&view, bucket, key, VersionChoice::Exactly(version))?;
         if row.is_none() {
-            // The leader has applied it, and this node has not yet.
+            // The leader has applied the write, but this node has not yet.
             view = self.client.read().await?;
             row = query::version(&view, bucket, key, VersionChoice::Exactly(version))?;
         }
@@ -136,7 +134,7 @@ impl Context {
         Ok(self.expiration(&view, bucket, key, (attributes, row.modified))?)
     }
 
-    /// When an upload is given up, and by which rule.
+    /// When an upload will be aborted, and the id of the rule.
     pub fn abort_rule(
         &self,
         rows: &impl RowSource,
@@ -150,7 +148,7 @@ impl Context {
     }
 }
 
-/// Gives names to rules without one. No two have the same.
+/// Checks that rule ids are unique, and generates the missing ones.
 fn name_all(rules: &mut [LifecycleRule]) -> S3Result<()> {
     let mut taken: BTreeSet<String> = BTreeSet::new();
     for rule in rules.iter().filter(|rule| !rule.id.is_empty()) {
@@ -160,7 +158,7 @@ fn name_all(rules: &mut [LifecycleRule]) -> S3Result<()> {
     }
     let mut free = (1..).map(|number: u32| format!("rule-{number}")).filter(|name| !taken.contains(name));
     for rule in rules.iter_mut().filter(|rule| rule.id.is_empty()) {
-        rule.id = free.next().expect("numbers have no end");
+        rule.id = free.next().expect("the range is unbounded");
     }
     Ok(())
 }
@@ -175,8 +173,8 @@ fn period(days: i32, what: &str) -> S3Result<u32> {
     days.ok_or_else(|| s3_error!(InvalidArgument, "{what} must not exceed {DAYS_MAX}"))
 }
 
-fn understood(rule: SentRule) -> S3Result<LifecycleRule> {
-    let SentRule {
+fn understood(rule: S3Rule) -> S3Result<LifecycleRule> {
+    let S3Rule {
         abort_incomplete_multipart_upload,
         expiration,
         filter,
@@ -220,7 +218,7 @@ fn understood(rule: SentRule) -> S3Result<LifecycleRule> {
     Ok(understood)
 }
 
-/// Whether a rule does something, and only what can be done to what it means.
+/// Checks that a rule has an action, and that its actions are compatible with its filter.
 fn judge(rule: &LifecycleRule) -> S3Result<()> {
     if rule.expiration.is_none() && rule.noncurrent.is_none() && rule.abort_uploads_days.is_none() {
         return Err(s3_error!(InvalidRequest, "At least one action needs to be specified in a rule"));
@@ -304,7 +302,7 @@ fn filter_of(sent: LifecycleRuleFilter) -> S3Result<LifecycleFilter> {
     }
     let bytes = |bytes: Option<i64>| {
         let bytes = bytes.map(u64::try_from).transpose();
-        bytes.map_err(|_| s3_error!(InvalidRequest, "A size of objects must not be negative."))
+        bytes.map_err(|_| s3_error!(InvalidRequest, "An object size must not be negative."))
     };
     Ok(LifecycleFilter {
         form,
@@ -315,8 +313,8 @@ fn filter_of(sent: LifecycleRuleFilter) -> S3Result<LifecycleFilter> {
     })
 }
 
-fn shown(rule: LifecycleRule) -> SentRule {
-    let days = |days: u32| i32::try_from(days).expect("it came as one");
+fn shown(rule: LifecycleRule) -> S3Rule {
+    let days = |days: u32| i32::try_from(days).expect("the value was parsed from this type");
     let expiration = rule.expiration.map(|expiration| match expiration {
         Expiration::Days(sent) => LifecycleExpiration { days: Some(days(sent)), ..LifecycleExpiration::default() },
         Expiration::Date(date) => {
@@ -329,7 +327,7 @@ fn shown(rule: LifecycleRule) -> SentRule {
     });
     let status = if rule.enabled { ExpirationStatus::ENABLED } else { ExpirationStatus::DISABLED };
     let prefix = if rule.filter.form == FilterForm::Prefix { rule.filter.prefix.clone() } else { None };
-    SentRule {
+    S3Rule {
         abort_incomplete_multipart_upload: rule
             .abort_uploads_days
             .map(|sent| AbortIncompleteMultipartUpload { days_after_initiation: Some(days(sent)) }),
@@ -349,7 +347,7 @@ fn shown(rule: LifecycleRule) -> SentRule {
 
 fn filter_shown(filter: LifecycleFilter) -> Option<LifecycleRuleFilter> {
     let LifecycleFilter { form, prefix, tags, bytes_above, bytes_below } = filter;
-    let bytes = |bytes: u64| i64::try_from(bytes).expect("it came as one");
+    let bytes = |bytes: u64| i64::try_from(bytes).expect("the value was parsed from this type");
     let (object_size_greater_than, object_size_less_than) = (bytes_above.map(bytes), bytes_below.map(bytes));
     let mut tags = tags.into_iter().map(|(name, value)| Tag { key: Some(name), value: Some(value) });
     match form {
@@ -374,8 +372,8 @@ fn filter_shown(filter: LifecycleFilter) -> Option<LifecycleRuleFilter> {
 mod tests {
     use super::*;
 
-    fn sent() -> SentRule {
-        SentRule {
+    fn sent() -> S3Rule {
+        S3Rule {
             abort_incomplete_multipart_upload: None,
             expiration: Some(LifecycleExpiration { days: Some(7), ..LifecycleExpiration::default() }),
             filter: Some(LifecycleRuleFilter::default()),
@@ -397,25 +395,25 @@ mod tests {
         Some(LifecycleRuleFilter { and: Some(and), ..LifecycleRuleFilter::default() })
     }
 
-    fn expiring(expiration: LifecycleExpiration) -> SentRule {
-        SentRule { expiration: Some(expiration), ..sent() }
+    fn expiring(expiration: LifecycleExpiration) -> S3Rule {
+        S3Rule { expiration: Some(expiration), ..sent() }
     }
 
     #[test]
-    fn rules_are_shown_as_they_were_sent() {
+    fn rules_round_trip() {
         let prefix = LifecycleRuleFilter { prefix: Some("a/".into()), ..LifecycleRuleFilter::default() };
         let noncurrent = NoncurrentVersionExpiration { newer_noncurrent_versions: Some(3), noncurrent_days: Some(5) };
         let midnight = names::timestamp(WallTime(20_000 * DAY_MILLIS));
         for rule in [
             sent(),
-            SentRule { filter: Some(prefix), ..sent() },
-            SentRule { filter: and(vec![tag("a"), tag("b")]), ..sent() },
-            SentRule { filter: None, prefix: Some(String::new()), ..sent() },
-            SentRule { expiration: None, noncurrent_version_expiration: Some(noncurrent), ..sent() },
+            S3Rule { filter: Some(prefix), ..sent() },
+            S3Rule { filter: and(vec![tag("a"), tag("b")]), ..sent() },
+            S3Rule { filter: None, prefix: Some(String::new()), ..sent() },
+            S3Rule { expiration: None, noncurrent_version_expiration: Some(noncurrent), ..sent() },
             expiring(LifecycleExpiration { date: Some(midnight), ..LifecycleExpiration::default() }),
             expiring(LifecycleExpiration { expired_object_delete_marker: Some(true), ..Default::default() }),
             expiring(LifecycleExpiration { expired_object_delete_marker: Some(false), ..Default::default() }),
-            SentRule {
+            S3Rule {
                 abort_incomplete_multipart_upload: Some(AbortIncompleteMultipartUpload {
                     days_after_initiation: Some(1),
                 }),
@@ -427,18 +425,18 @@ mod tests {
         }
     }
 
-    /// As AWS answers them, by what was recorded there.
+    /// The expected codes were recorded from AWS.
     #[test]
-    fn what_is_no_rule_is_refused() {
+    fn invalid_rules_are_rejected() {
         let noon = names::timestamp(WallTime(20_000 * DAY_MILLIS + DAY_MILLIS / 2));
         let both = LifecycleRuleFilter { prefix: Some(String::new()), ..and(vec![]).unwrap() };
         let nothing = NoncurrentVersionExpiration::default();
         let transition = s3s::dto::Transition::default();
         for (rule, code) in [
-            (SentRule { filter: None, ..sent() }, "MalformedXML"),
-            (SentRule { filter: Some(both), ..sent() }, "MalformedXML"),
-            (SentRule { noncurrent_version_expiration: Some(nothing), ..sent() }, "MalformedXML"),
-            (SentRule { status: ExpirationStatus::from("on".to_owned()), ..sent() }, "MalformedXML"),
+            (S3Rule { filter: None, ..sent() }, "MalformedXML"),
+            (S3Rule { filter: Some(both), ..sent() }, "MalformedXML"),
+            (S3Rule { noncurrent_version_expiration: Some(nothing), ..sent() }, "MalformedXML"),
+            (S3Rule { status: ExpirationStatus::from("on".to_owned()), ..sent() }, "MalformedXML"),
             (expiring(LifecycleExpiration::default()), "MalformedXML"),
             (
                 expiring(LifecycleExpiration {
@@ -450,19 +448,19 @@ mod tests {
             ),
             (expiring(LifecycleExpiration { days: Some(0), ..Default::default() }), "InvalidArgument"),
             (expiring(LifecycleExpiration { date: Some(noon), ..Default::default() }), "InvalidArgument"),
-            (SentRule { id: Some("x".repeat(256)), ..sent() }, "InvalidArgument"),
-            (SentRule { filter: and(vec![tag("a"), tag("a")]), ..sent() }, "InvalidRequest"),
-            (SentRule { expiration: None, ..sent() }, "InvalidRequest"),
-            (SentRule { transitions: Some(vec![transition]), ..sent() }, "NotImplemented"),
+            (S3Rule { id: Some("x".repeat(256)), ..sent() }, "InvalidArgument"),
+            (S3Rule { filter: and(vec![tag("a"), tag("a")]), ..sent() }, "InvalidRequest"),
+            (S3Rule { expiration: None, ..sent() }, "InvalidRequest"),
+            (S3Rule { transitions: Some(vec![transition]), ..sent() }, "NotImplemented"),
         ] {
             assert_eq!(understood(rule.clone()).unwrap_err().code().as_str(), code, "{rule:?}");
         }
     }
 
     #[test]
-    fn every_rule_has_a_name_of_its_own() {
+    fn rule_ids_are_unique() {
         let named = |ids: &[&str]| {
-            let rules = ids.iter().map(|id| understood(SentRule { id: Some((*id).into()), ..sent() }).unwrap());
+            let rules = ids.iter().map(|id| understood(S3Rule { id: Some((*id).into()), ..sent() }).unwrap());
             let mut rules: Vec<_> = rules.collect();
             name_all(&mut rules).map(|()| rules.into_iter().map(|rule| rule.id).collect::<Vec<_>>())
         };

@@ -1,4 +1,4 @@
-//! Pages of a bucket's keys: ListObjects and ListObjectsV2, which ask the same in two ways.
+//! ListObjects and ListObjectsV2.
 
 mod xml_writer;
 
@@ -22,10 +22,10 @@ use crate::protocol::{grants, names};
 use crate::s3::bucket::continuation_token;
 use crate::s3::object::storage_class;
 
-/// The most entries in a page: what S3 gives, whatever is asked for.
+/// The S3 limit on the entries in a page.
 const PAGE_MAX: usize = 1000;
 
-/// What both requests ask for.
+/// The parameters common to both operations.
 struct Asked<'a> {
     prefix: &'a str,
     delimiter: Option<&'a str>,
@@ -35,21 +35,21 @@ struct Asked<'a> {
     owner: bool,
 }
 
-/// What both answers show.
+/// One page of results.
 struct Page {
-    /// Whether texts are encoded: where that was asked for, and where XML could not carry one of them.
+    /// Whether keys are URL-encoded: on request, or because one of them is not valid in XML.
     url: bool,
     entries: Vec<ListEntry>,
     next: Option<ListStart>,
     view: View,
-    /// The owner of the bucket, where owners are shown.
+    /// The bucket owner, if the response includes owners.
     owner: Option<Owner>,
 }
 
-/// Who owns what has this list: whoever put it, or the owner of the bucket.
+/// The owner of an object: the one in its ACL, or else the bucket owner.
 pub fn owner_for(acl: Option<&Acl>, of_bucket: &Owner) -> Owner {
     let writer = acl.and_then(|acl| acl.owner.as_deref());
-    // The owner of the cluster writes for the owner of the bucket, and is no writer of its own.
+    // Objects written by root belong to the bucket owner, so root never appears here.
     writer.map_or_else(|| of_bucket.clone(), |writer| grants::owner_to_s3(writer, ""))
 }
 
@@ -78,7 +78,7 @@ impl Asked<'_> {
 }
 
 impl Page {
-    /// Writes the objects, and behind them the common prefixes.
+    /// Writes the objects, then the common prefixes.
     fn show(&self, document: &mut ListingWriter) -> Result<(), RowError> {
         for entry in &self.entries {
             let ListEntry::Object { key, row } = entry else { continue };
@@ -109,7 +109,7 @@ fn name_of(entry: &ListEntry) -> &str {
     }
 }
 
-/// Which checksum is kept, as listings show it.
+/// The checksum algorithm and type for a listing entry.
 pub(crate) fn checksum(attributes: &Attributes) -> (Option<Vec<ChecksumAlgorithm>>, Option<ChecksumType>) {
     let Some(checksum) = &attributes.checksum else { return (None, None) };
     let name = checksum::name_and_length(checksum.kind).0.to_ascii_uppercase();
@@ -144,26 +144,26 @@ pub(crate) fn non_empty_parameter(text: Option<&str>) -> Option<&str> {
     text.filter(|text| !text.is_empty())
 }
 
-/// The common prefix of this very listing under which a text is shown, if it is shown under one. As a marker such a text
-/// means all that is below it: that prefix comes before the text, so it has been shown. And so the last entry of a page,
-/// whichever it was, leads to the next one.
+/// The common prefix into which this listing would roll up `text`, if any. A marker under a common prefix skips that
+/// whole prefix, which sorts before the marker and has already been returned. The last entry of any page is therefore a
+/// valid marker.
 pub(crate) fn common_prefix_of<'t>(text: &'t str, prefix: &str, delimiter: Option<&str>) -> Option<&'t str> {
     let delimiter = delimiter?;
     let at = text.strip_prefix(prefix)?.find(delimiter)?;
     Some(&text[..prefix.len() + at + delimiter.len()])
 }
 
-/// Whether texts are encoded: where a client asks for it, and where XML cannot carry what it sent and is shown again.
+/// Whether the response is URL-encoded: on request, or because an echoed parameter is not valid in XML.
 pub(crate) fn is_encoded(encoding: Option<&EncodingType>, sent: &[Option<&str>]) -> S3Result<bool> {
     Ok(is_url(encoding)? || !sent.iter().flatten().all(|text| names::fits_xml(text)))
 }
 
-/// What an answer says of it.
+/// The `EncodingType` of the response.
 pub(crate) fn encoding(url: bool) -> Option<EncodingType> {
     url.then(|| EncodingType::from_static(EncodingType::URL))
 }
 
-/// Where a listing begins that goes on behind a text.
+/// The start position for a listing that resumes after `text`.
 fn behind(text: &str, prefix: &str, delimiter: Option<&str>) -> ListStart {
     match common_prefix_of(text, prefix, delimiter) {
         Some(common) => ListStart::CommonPrefix(common.into()),
@@ -171,14 +171,13 @@ fn behind(text: &str, prefix: &str, delimiter: Option<&str>) -> ListStart {
     }
 }
 
-/// What a page ends with: the text that the next one begins behind.
+/// The last entry of a page, which is the marker for the next.
 fn last_shown(start: &ListStart) -> &str {
     match start {
         ListStart::Key(text) | ListStart::CommonPrefix(text) => text.as_ref(),
     }
 }
 
-/// Answers ListObjects.
 pub fn list(context: &Context, decision: &Decision, input: ListObjectsInput) -> Result<PrebuiltBody, GatewayError> {
     let (prefix, delimiter) =
         (input.prefix.as_deref().unwrap_or_default(), non_empty_parameter(input.delimiter.as_deref()));
@@ -195,13 +194,12 @@ pub fn list(context: &Context, decision: &Decision, input: ListObjectsInput) -> 
     document.value("IsTruncated", page.next.is_some());
     page.show(&mut document)?;
     document.key("Delimiter", delimiter);
-    // Without a delimiter the last key says it, and S3 leaves it at that.
+    // Without a delimiter, S3 omits `NextMarker` and clients use the last key.
     document.key("NextMarker", delimiter.and(page.next.as_ref()).map(last_shown));
     document.encoding();
     Ok(document.end())
 }
 
-/// Answers ListObjectsV2.
 pub fn list_v2(
     context: &Context,
     decision: &Decision,
@@ -242,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_marker_below_a_common_prefix_skips_all_of_it() {
+    fn marker_under_common_prefix_skips_the_prefix() {
         let common = common_prefix_of;
         assert_eq!(common("a/", "", Some("/")), Some("a/"));
         assert_eq!(common("a/b/", "a/", Some("/")), Some("a/b/"));

@@ -1,9 +1,9 @@
-//! Whether the versions of a bucket can be locked, and what holds for those that bring no retention.
+//! The Object Lock configuration of a bucket, including its default retention.
 
 use cairn_state_machine::operation::Operation;
 use cairn_state_machine::rows::lock::{BucketLock, DefaultRetention, Period};
 use s3s::dto::{
-    DefaultRetention as SaidRetention, GetObjectLockConfigurationOutput, ObjectLockConfiguration, ObjectLockEnabled,
+    DefaultRetention as S3Retention, GetObjectLockConfigurationOutput, ObjectLockConfiguration, ObjectLockEnabled,
     ObjectLockRule, PutObjectLockConfigurationInput,
 };
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
@@ -13,7 +13,6 @@ use crate::authz::decision::Decision;
 use crate::protocol::error::GatewayError;
 use crate::s3::object::lock::{mode_to_s3, parse_mode};
 
-/// Says what holds.
 pub fn get(decision: &Decision) -> Result<GetObjectLockConfigurationOutput, GatewayError> {
     let row = &decision.target().row;
     let lock = row.lock.ok_or_else(|| {
@@ -22,7 +21,7 @@ pub fn get(decision: &Decision) -> Result<GetObjectLockConfigurationOutput, Gate
     Ok(GetObjectLockConfigurationOutput { object_lock_configuration: Some(shown(&lock)) })
 }
 
-/// Lets versions be locked from now on, or changes what holds for new ones.
+/// Enables Object Lock, or changes the default retention.
 pub async fn put(mut authorized: AuthorizedWrite, input: PutObjectLockConfigurationInput) -> Result<(), GatewayError> {
     if input.token.is_some() {
         return Err(s3_error!(NotImplemented, "The header x-amz-bucket-object-lock-token is not implemented.").into());
@@ -39,7 +38,7 @@ fn shown(lock: &BucketLock) -> ObjectLockConfiguration {
         };
         let number = |number: Option<u32>| number.and_then(|number| i32::try_from(number).ok());
         let (mode, days, years) = (Some(mode_to_s3(default.mode)), number(days), number(years));
-        ObjectLockRule { default_retention: Some(SaidRetention { days, mode, years }) }
+        ObjectLockRule { default_retention: Some(S3Retention { days, mode, years }) }
     });
     let enabled = ObjectLockEnabled::from_static(ObjectLockEnabled::ENABLED);
     ObjectLockConfiguration { object_lock_enabled: Some(enabled), rule }
@@ -52,7 +51,7 @@ fn wanted(configuration: Option<ObjectLockConfiguration>) -> S3Result<BucketLock
         return Err(s3_error!(MalformedXML));
     }
     let Some(rule) = configuration.rule else { return Ok(BucketLock::default()) };
-    let SaidRetention { days, mode, years } = rule.default_retention.ok_or_else(|| s3_error!(MalformedXML))?;
+    let S3Retention { days, mode, years } = rule.default_retention.ok_or_else(|| s3_error!(MalformedXML))?;
     let mode = parse_mode(mode.as_ref().map(s3s::dto::ObjectLockRetentionMode::as_str))?;
     let period = match (days, years) {
         (Some(days), None) => u32::try_from(days).map(Period::Days),
@@ -81,12 +80,12 @@ mod tests {
         let mode = Some(ObjectLockRetentionMode::from(mode.to_owned()));
         ObjectLockConfiguration {
             object_lock_enabled: Some(ObjectLockEnabled::from(enabled.to_owned())),
-            rule: Some(ObjectLockRule { default_retention: Some(SaidRetention { days, mode, years }) }),
+            rule: Some(ObjectLockRule { default_retention: Some(S3Retention { days, mode, years }) }),
         }
     }
 
     #[test]
-    fn what_is_configured_is_shown_as_it_was_said() {
+    fn valid_configuration_round_trips() {
         for sound in [
             asked("Enabled", "GOVERNANCE", Some(1), None),
             asked("Enabled", "COMPLIANCE", None, Some(100)),

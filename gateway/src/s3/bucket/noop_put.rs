@@ -1,6 +1,7 @@
-//! Configurations that ask for nothing. S3 has no operation that takes away logging, notifications, acceleration, rights by
-//! tags or who pays for requests: clients put an empty configuration, or the one that every bucket begins with. Here no bucket
-//! ever has another, so that succeeds and changes nothing. What asks for something is refused aloud.
+//! Accepts PUTs that disable an unsupported bucket feature.
+//!
+//! S3 has no DELETE for logging, notifications, acceleration, ABAC or Requester Pays. Clients put an empty or default
+//! configuration instead, which succeeds here and changes nothing. Enabling a feature fails with NotImplemented.
 
 use s3s::dto::{
     AbacStatus, AccelerateConfiguration, BucketAbacStatus, BucketAccelerateStatus, BucketLoggingStatus,
@@ -12,15 +13,13 @@ fn not_implemented(what: &str) -> S3Error {
     s3_error!(NotImplemented, "{what} is not implemented.")
 }
 
-/// No logs of requests.
 pub fn logging(wanted: &BucketLoggingStatus) -> S3Result<()> {
     match wanted.logging_enabled {
         None => Ok(()),
-        Some(_) => Err(not_implemented("Logging to a bucket")),
+        Some(_) => Err(not_implemented("Server access logging")),
     }
 }
 
-/// Nobody who is told of events.
 pub fn notification(wanted: &NotificationConfiguration) -> S3Result<()> {
     let NotificationConfiguration {
         event_bridge_configuration,
@@ -32,19 +31,17 @@ pub fn notification(wanted: &NotificationConfiguration) -> S3Result<()> {
         && lambda_function_configurations.as_ref().is_none_or(Vec::is_empty)
         && queue_configurations.as_ref().is_none_or(Vec::is_empty)
         && topic_configurations.as_ref().is_none_or(Vec::is_empty);
-    if nobody { Ok(()) } else { Err(not_implemented("To notify somebody of events")) }
+    if nobody { Ok(()) } else { Err(not_implemented("Event notification")) }
 }
 
-/// The owner pays.
 pub fn request_payment(wanted: &RequestPaymentConfiguration) -> S3Result<()> {
     match wanted.payer.as_str() {
         Payer::BUCKET_OWNER => Ok(()),
-        Payer::REQUESTER => Err(not_implemented("That the requester pays")),
+        Payer::REQUESTER => Err(not_implemented("Requester Pays")),
         _ => Err(s3_error!(MalformedXML)),
     }
 }
 
-/// No acceleration.
 pub fn acceleration(wanted: &AccelerateConfiguration) -> S3Result<()> {
     match wanted.status.as_ref().map(BucketAccelerateStatus::as_str) {
         Some(BucketAccelerateStatus::SUSPENDED) => Ok(()),
@@ -53,11 +50,10 @@ pub fn acceleration(wanted: &AccelerateConfiguration) -> S3Result<()> {
     }
 }
 
-/// No rights by the tags of the bucket.
 pub fn abac(wanted: &AbacStatus) -> S3Result<()> {
     match wanted.status.as_ref().map(BucketAbacStatus::as_str) {
         Some(BucketAbacStatus::DISABLED) => Ok(()),
-        Some(BucketAbacStatus::ENABLED) => Err(not_implemented("To give rights by the tags of a bucket")),
+        Some(BucketAbacStatus::ENABLED) => Err(not_implemented("Attribute-based access control")),
         _ => Err(s3_error!(MalformedXML)),
     }
 }
@@ -73,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn only_nothing_can_be_configured() {
+    fn only_default_configurations_are_accepted() {
         assert_eq!(code(logging(&BucketLoggingStatus::default())), None);
         assert_eq!(code(notification(&NotificationConfiguration::default())), None);
         let told = NotificationConfiguration {
@@ -82,7 +78,7 @@ mod tests {
         };
         assert_eq!(code(notification(&told)).as_deref(), Some("NotImplemented"));
         for (payer, refused) in
-            [("BucketOwner", None), ("Requester", Some("NotImplemented")), ("Nobody", Some("MalformedXML"))]
+            [("BucketOwner", None), ("Requester", Some("NotImplemented")), ("Invalid", Some("MalformedXML"))]
         {
             let wanted = RequestPaymentConfiguration { payer: Payer::from(payer.to_owned()) };
             assert_eq!(code(request_payment(&wanted)).as_deref(), refused, "{payer}");

@@ -1,4 +1,4 @@
-//! Who owns what others put into a bucket, and so whether lists mean anything there.
+//! The Object Ownership setting of a bucket, which also determines whether ACLs are enabled.
 
 use cairn_state_machine::operation::Operation;
 use cairn_state_machine::rows::config::{BucketConfig, ConfigKind, Ownership};
@@ -12,7 +12,6 @@ use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::decision::Decision;
 use crate::protocol::error::GatewayError;
 
-/// What a client names.
 pub fn parse(name: &str) -> S3Result<Ownership> {
     match name {
         ObjectOwnership::BUCKET_OWNER_ENFORCED => Ok(Ownership::OwnerEnforced),
@@ -22,7 +21,6 @@ pub fn parse(name: &str) -> S3Result<Ownership> {
     }
 }
 
-/// Says who.
 pub fn get(decision: &Decision) -> Result<GetBucketOwnershipControlsOutput, GatewayError> {
     let ownership = match decision.config(ConfigKind::Ownership)? {
         Some(BucketConfig::Ownership(ownership)) => ownership,
@@ -40,7 +38,6 @@ pub fn get(decision: &Decision) -> Result<GetBucketOwnershipControlsOutput, Gate
     Ok(GetBucketOwnershipControlsOutput { ownership_controls: Some(OwnershipControls { rules }) })
 }
 
-/// Says who from now on.
 pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketOwnershipControlsInput) -> Result<(), GatewayError> {
     let [rule] = input.ownership_controls.rules.as_slice() else { return Err(s3_error!(MalformedXML).into()) };
     let ownership = parse(rule.object_ownership.as_str()).map_err(|_| s3_error!(MalformedXML))?;

@@ -1,5 +1,4 @@
-//! Policies of buckets: put, told, taken away, and whether they let the public in. What they say to a request stands in
-//! [`cairn_iam::policy`].
+//! GetBucketPolicy, PutBucketPolicy and GetBucketPolicyStatus. [`cairn_iam::policy`] evaluates policies.
 
 use cairn_iam::acl;
 use cairn_iam::policy::Policy;
@@ -13,7 +12,7 @@ use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::decision::Decision;
 use crate::protocol::error::GatewayError;
 
-/// Tells the policy as it was sent.
+/// Returns the policy exactly as it was sent.
 pub fn get(decision: &Decision) -> Result<GetBucketPolicyOutput, GatewayError> {
     let Some(BucketConfig::Policy(policy)) = decision.config(ConfigKind::Policy)? else {
         return Err(s3_error!(NoSuchBucketPolicy, "The bucket policy does not exist").into());
@@ -21,7 +20,7 @@ pub fn get(decision: &Decision) -> Result<GetBucketPolicyOutput, GatewayError> {
     Ok(GetBucketPolicyOutput { policy: Some(policy) })
 }
 
-/// Says whether the public may do anything here, by the policy or by the bucket's list.
+/// Reports whether the bucket is public through its policy or its ACL.
 pub fn status(decision: &Decision) -> Result<GetBucketPolicyStatusOutput, GatewayError> {
     let bucket_access = decision.bucket_access()?;
     let by_list = bucket_access.acls_enabled()
@@ -31,12 +30,11 @@ pub fn status(decision: &Decision) -> Result<GetBucketPolicyStatusOutput, Gatewa
     Ok(GetBucketPolicyStatusOutput { policy_status: Some(PolicyStatus { is_public: Some(by_list || by_policy) }) })
 }
 
-/// Gives a bucket this policy and no other.
 pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketPolicyInput) -> Result<(), GatewayError> {
     let change = |decision: &Decision| {
         let policy = Policy::parse(&input.policy, decision.target().row.name.as_str(), transfer::charge)?;
         if decision.bucket_access()?.block.block_policy && policy.is_public() {
-            return Err(s3_error!(AccessDenied, "Public policies are blocked.").into());
+            return Err(s3_error!(AccessDenied, "Public policies are blocked by the BlockPublicPolicy setting.").into());
         }
         Ok(Operation::PutBucketConfig { id: decision.bucket(), config: BucketConfig::Policy(input.policy.clone()) })
     };

@@ -1,4 +1,4 @@
-//! What is kept from the public, whatever lists and policies say.
+//! The Block Public Access settings of a bucket, which override ACLs and policies.
 
 use cairn_state_machine::rows::config::{BucketConfig, ConfigKind, PublicAccessBlock};
 use s3s::S3ErrorCode;
@@ -9,7 +9,6 @@ use crate::authz::decision::Decision;
 use crate::protocol::error::GatewayError;
 use crate::s3::bucket::unsupported;
 
-/// Says what is kept.
 pub fn get(decision: &Decision) -> Result<GetPublicAccessBlockOutput, GatewayError> {
     match decision.config(ConfigKind::PublicAccess)? {
         Some(BucketConfig::PublicAccess(block)) => Ok(GetPublicAccessBlockOutput {
@@ -28,7 +27,6 @@ pub fn get(decision: &Decision) -> Result<GetPublicAccessBlockOutput, GatewayErr
     }
 }
 
-/// Keeps this from the public from now on.
 pub async fn put(mut authorized: AuthorizedWrite, input: PutPublicAccessBlockInput) -> Result<(), GatewayError> {
     let asked = input.public_access_block_configuration;
     let block = PublicAccessBlock {

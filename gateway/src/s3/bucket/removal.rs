@@ -1,5 +1,5 @@
-//! Removing a bucket. One that has nothing but unfinished uploads goes, and they with it, as in S3: they are aborted in
-//! steps, and then the bucket is removed if it is still empty.
+//! DeleteBucket. As in S3, incomplete multipart uploads do not prevent deletion: they are aborted in batches, and the
+//! bucket is then deleted if it is still empty.
 
 use cairn_metadata::query::{self, UploadsEntry, UploadsRequest};
 use cairn_objects::ObjectError;
@@ -17,18 +17,17 @@ use crate::protocol::error::{GatewayError, unexpected};
 /// How many uploads are aborted at once. With the longest keys and guards they fill about 60 % of a proposal.
 const ABORTED_AT_ONCE: usize = 512;
 
-/// How often that is done for one request. Whoever has begun more uploads than that, or goes on beginning them, hears that
-/// the bucket is not empty, and asks again.
+/// The maximum number of batches per request. If uploads remain, the client gets BucketNotEmpty and can retry.
 const ROUNDS_MAX: usize = 48;
 
-/// Removes a bucket without versions.
+/// Deletes a bucket that has no object versions.
 pub async fn delete(context: &Context, mut authorized: AuthorizedWrite) -> Result<(), GatewayError> {
     for _ in 0..ROUNDS_MAX {
         match authorized.propose(|decision| Ok(Operation::DeleteBucket { id: decision.bucket() })).await? {
             Outcome::Done => return Ok(()),
             Outcome::Refused(Refusal::BucketNotEmpty) => {}
             Outcome::Refused(refusal) => return Err(refusal.into()),
-            other => return Err(unexpected("a bucket's end", &other)),
+            other => return Err(unexpected("DeleteBucket", &other)),
         }
         if !abort_some(context, authorized.peek().await?).await? {
             break;
@@ -36,7 +35,7 @@ pub async fn delete(context: &Context, mut authorized: AuthorizedWrite) -> Resul
     }
     match authorized.decide().await?.target().row.versioning {
         Versioning::Off => Err(s3_error!(BucketNotEmpty).into()),
-        // A bucket that lists no object may have versions and markers: people wonder.
+        // Mention versions, because a bucket can list no objects and still hold versions and delete markers.
         Versioning::Enabled | Versioning::Suspended => Err(s3_error!(
             BucketNotEmpty,
             "The bucket you tried to delete is not empty. You must delete all versions in the bucket."
@@ -45,7 +44,7 @@ pub async fn delete(context: &Context, mut authorized: AuthorizedWrite) -> Resul
     }
 }
 
-/// Aborts some uploads of a bucket that has nothing else; false where it has, or where there are none.
+/// Aborts one batch of uploads. Returns `false` if there are none, or if the bucket has object versions.
 async fn abort_some(context: &Context, decision: &Decision) -> Result<bool, GatewayError> {
     let (view, bucket, guard) = (decision.view(), decision.bucket(), decision.guard()?);
     let versions = BucketLedgerRow::get(view, &bucket)?.ok_or(ObjectError::NoSuchBucket)?.versions;
@@ -67,10 +66,10 @@ async fn abort_some(context: &Context, decision: &Decision) -> Result<bool, Gate
     let any = !aborts.is_empty();
     for outcome in context.client.propose(aborts).await? {
         match outcome {
-            // One that is gone by now was completed, or aborted by somebody else.
+            // NoSuchUpload means that another request completed or aborted the upload.
             Outcome::Done | Outcome::Refused(Refusal::NoSuchUpload | Refusal::AuthorizationChanged) => {}
             Outcome::Refused(refusal) => return Err(refusal.into()),
-            other => return Err(unexpected("the end of an upload", &other)),
+            other => return Err(unexpected("AbortUpload", &other)),
         }
     }
     Ok(any)

@@ -1,4 +1,4 @@
-//! Tags of a bucket.
+//! GetBucketTagging and PutBucketTagging.
 
 use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
 use s3s::dto::{GetBucketTaggingOutput, PutBucketTaggingInput};
@@ -9,7 +9,6 @@ use crate::authz::decision::Decision;
 use crate::protocol::error::GatewayError;
 use crate::protocol::tags::{self, BUCKET_TAGS_MAX};
 
-/// Says which tags a bucket has.
 pub fn get(decision: &Decision) -> Result<GetBucketTaggingOutput, GatewayError> {
     match decision.config(ConfigKind::Tags)? {
         Some(BucketConfig::Tags(tags)) => Ok(GetBucketTaggingOutput { tag_set: tags::to_tag_set(tags) }),
@@ -17,7 +16,6 @@ pub fn get(decision: &Decision) -> Result<GetBucketTaggingOutput, GatewayError> 
     }
 }
 
-/// Gives a bucket these tags and no others.
 pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketTaggingInput) -> Result<(), GatewayError> {
     let tags = tags::from_tag_set(input.tagging.tag_set, BUCKET_TAGS_MAX)?;
     if tags.is_empty() {

@@ -1,17 +1,16 @@
-//! What a bucket cannot have, and can be asked for all the same.
+//! GET and DELETE of bucket configurations that are not implemented, such as replication and logging.
 //!
-//! There is no replication here, no logging and so on, so no bucket has any of it; to say so is the whole
-//! truth, and what clients expect of a bucket for which nothing was configured. To take such a thing away succeeds, as it
-//! does where there is none. To configure it is refused with NotImplemented: those operations are not in the table. Some things
-//! are taken away by configuring nothing; what that is, says [`crate::s3::bucket::noop_put`].
+//! No bucket can have these configurations, so the responses are those that S3 gives for an unconfigured bucket. The
+//! PUT operations fail with NotImplemented, except for the no-ops in [`crate::s3::bucket::noop_put`].
 //!
-//! The table is read twice: by [`crate::request::validate`], for the shapes of the operations, and by [`crate::request::dispatch`], which is made
-//! of them.
+//! The table is expanded twice: by [`crate::request::validate`] into operation specs, and by
+//! [`crate::request::dispatch`] into methods.
 
 use http::StatusCode;
 use s3s::{S3Error, S3ErrorCode};
 
-/// Calls a macro with every line: the operation, its parameters, its body, its method, its input and output, its answer.
+/// Invokes a macro with one row per operation: name, query parameters, body, method, input and output types, and
+/// result.
 macro_rules! table {
     ($use:ident) => {
         $use! {
@@ -85,20 +84,21 @@ macro_rules! table {
     };
 }
 
-/// Makes the methods of the front, written out as `async_trait` would: it does not look into macros.
+/// Generates the methods of the `S3` trait. They are written in the form that `async_trait` produces, because it does
+/// not expand inside macros.
 macro_rules! methods {
-    ($($name:literal $query:tt $body:expr, $method:ident($input:ident) -> $output:ident = $answer:expr;)*) => { $(
-        fn $method<'front, 'answer>(
-            &'front self,
+    ($($name:literal $query:tt $body:expr, $method:ident($input:ident) -> $output:ident = $result:expr;)*) => { $(
+        fn $method<'this, 'future>(
+            &'this self,
             _: S3Request<$input>,
-        ) -> core::pin::Pin<Box<dyn Future<Output = S3Result<S3Response<$output>>> + Send + 'answer>>
+        ) -> core::pin::Pin<Box<dyn Future<Output = S3Result<S3Response<$output>>> + Send + 'future>>
         where
-            'front: 'answer,
-            Self: 'answer,
+            'this: 'future,
+            Self: 'future,
         {
             Box::pin(async move {
-                let answer: S3Result<$output> = $answer;
-                Ok(S3Response::new(answer?))
+                let result: S3Result<$output> = $result;
+                Ok(S3Response::new(result?))
             })
         }
     )* };
@@ -106,13 +106,13 @@ macro_rules! methods {
 
 pub(crate) use {methods, table};
 
-/// What a client hears who asks for one of several configurations, or wants it removed.
+/// The error for a GET or DELETE of a configuration by id.
 pub(crate) fn no_such_configuration() -> S3Error {
     let code = S3ErrorCode::Custom("NoSuchConfiguration".into());
     not_found(code, "The specified configuration does not exist.")
 }
 
-/// For codes of which s3s does not know that AWS sends them with 404.
+/// An error with status 404, for codes whose status s3s does not know.
 pub(crate) fn not_found(code: S3ErrorCode, message: &'static str) -> S3Error {
     let mut error = S3Error::with_message(code, message);
     error.set_status_code(StatusCode::NOT_FOUND);

@@ -1,4 +1,4 @@
-//! Whether a bucket keeps versions: asked, switched on, suspended.
+//! GetBucketVersioning and PutBucketVersioning.
 
 use cairn_state_machine::operation::Operation;
 use cairn_state_machine::rows::bucket::Versioning;
@@ -12,7 +12,7 @@ use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::decision::Decision;
 use crate::protocol::error::{GatewayError, unexpected};
 
-/// Switches versions on, or suspends them.
+/// Enables or suspends versioning.
 pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketVersioningInput) -> Result<(), GatewayError> {
     let versioning = wanted(&input.versioning_configuration)?;
     match authorized.propose(|decision| Ok(Operation::SetVersioning { id: decision.bucket(), versioning })).await? {
@@ -27,7 +27,7 @@ pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketVersioningInpu
     }
 }
 
-/// Deleting with a second factor is refused aloud: who asks for it relies on it.
+/// MFA delete is rejected and not ignored, because a client that enables it relies on the protection.
 fn wanted(configuration: &VersioningConfiguration) -> S3Result<Versioning> {
     if configuration.mfa_delete.as_ref().is_some_and(|mfa| mfa.as_str() != MFADelete::DISABLED) {
         return Err(s3_error!(NotImplemented, "MfaDelete is not implemented."));
@@ -40,7 +40,7 @@ fn wanted(configuration: &VersioningConfiguration) -> S3Result<Versioning> {
     }
 }
 
-/// Says whether versions are kept; says nothing where they never were.
+/// The status is absent if versioning has never been enabled.
 pub fn get(decision: &Decision) -> Result<GetBucketVersioningOutput, GatewayError> {
     let row = &decision.target().row;
     let status = match row.versioning {
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_built_can_be_switched_on() {
+    fn unsupported_versioning_settings_are_rejected() {
         let asked = |status: Option<&str>, mfa: Option<&str>| VersioningConfiguration {
             status: status.map(|status| BucketVersioningStatus::from(status.to_owned())),
             mfa_delete: mfa.map(|mfa| MFADelete::from(mfa.to_owned())),

@@ -1,4 +1,4 @@
-//! Pages of a bucket's versions: ListObjectVersions.
+//! ListObjectVersions.
 
 use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId};
 use cairn_metadata::View;
@@ -17,10 +17,9 @@ use crate::protocol::names;
 use crate::s3::bucket::listing::{self, encoded, non_empty, non_empty_parameter};
 use crate::s3::object::storage_class;
 
-/// What no version will ever be.
+/// Sorts before every real version of a key.
 const NEWER_THAN_ANY: VersionId = VersionId { index: LogIndex(u64::MAX), ordinal: u16::MAX };
 
-/// Answers ListObjectVersions.
 pub fn list(
     context: &Context,
     decision: &Decision,
@@ -53,7 +52,7 @@ pub fn list(
     Ok(output)
 }
 
-/// Where a client says that the page before ended.
+/// The position at which the previous page ended.
 struct Marker<'a> {
     key: Option<&'a str>,
     version: Option<&'a str>,
@@ -88,10 +87,11 @@ impl Marker<'_> {
         };
         let version = match names::version(Some(version))? {
             VersionChoice::Exactly(version) => version,
-            // Pages of ours end with a true id; this is whoever takes the name from an entry. Where the null version is gone,
-            // nobody knows where it stood: older versions may be shown again, and none is passed over.
+            // `NextVersionIdMarker` is always a real id, so the client took `null` from an entry. If that version has
+            // been deleted, its position is unknown. Restart at the newest version, which may repeat entries but skips
+            // none.
             _ => {
-                let named = ObjectKey::new(key).map_err(|_| s3_error!(InvalidArgument, "The key marker is no key."))?;
+                let named = ObjectKey::new(key).map_err(|_| s3_error!(InvalidArgument, "The key marker is not a valid object key."))?;
                 let null = query::version(view, bucket, &named, VersionChoice::Null)?;
                 null.map_or(NEWER_THAN_ANY, |row| row.version)
             }

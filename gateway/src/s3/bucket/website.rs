@@ -1,4 +1,4 @@
-//! What a bucket is as a website: put, told, taken away. Served by [`crate::web::website`].
+//! The website configuration of a bucket. [`crate::web::website`] serves the website.
 
 use cairn_state_machine::rows::config::{BucketConfig, CONFIG_BYTES_MAX, ConfigKind};
 use cairn_state_machine::rows::website::{Elsewhere, ROUTING_RULES_MAX, RoutingRule, Website};
@@ -6,7 +6,7 @@ use http::HeaderValue;
 use http::uri::Authority;
 use s3s::dto::{
     Condition, ErrorDocument, GetBucketWebsiteOutput, IndexDocument, Protocol, PutBucketWebsiteInput, Redirect,
-    RedirectAllRequestsTo, RoutingRule as SentRule, WebsiteConfiguration,
+    RedirectAllRequestsTo, RoutingRule as S3Rule, WebsiteConfiguration,
 };
 use s3s::{S3Error, S3Result, s3_error};
 
@@ -15,12 +15,10 @@ use crate::authz::decision::Decision;
 use crate::protocol::error::GatewayError;
 use crate::protocol::names;
 
-/// What is said of a bucket that is none.
 pub fn no_website() -> S3Error {
     s3_error!(NoSuchWebsiteConfiguration, "The specified bucket does not have a website configuration")
 }
 
-/// Says what it is.
 pub fn get(decision: &Decision) -> Result<GetBucketWebsiteOutput, GatewayError> {
     let Some(BucketConfig::Website(website)) = decision.config(ConfigKind::Website)? else {
         return Err(no_website().into());
@@ -30,16 +28,15 @@ pub fn get(decision: &Decision) -> Result<GetBucketWebsiteOutput, GatewayError> 
     Ok(GetBucketWebsiteOutput { error_document, index_document, redirect_all_requests_to, routing_rules })
 }
 
-/// Makes it one.
 pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketWebsiteInput) -> Result<(), GatewayError> {
     let website = understood(input.website_configuration)?;
     if website.weight() > CONFIG_BYTES_MAX - 64 {
-        return Err(s3_error!(InvalidRequest, "The website configuration has more than 64 KiB.").into());
+        return Err(s3_error!(InvalidRequest, "The website configuration exceeds 64 KiB.").into());
     }
     authorized.put_config(BucketConfig::Website(website)).await
 }
 
-/// It is none any more. That it was none is no error.
+/// Removes the configuration. Succeeds if there is none.
 pub async fn delete(mut authorized: AuthorizedWrite) -> Result<(), GatewayError> {
     if authorized.peek().await?.config(ConfigKind::Website)?.is_none() {
         return Ok(());
@@ -85,11 +82,11 @@ fn understood(sent: WebsiteConfiguration) -> S3Result<Website> {
     Ok(Website { index: Some(suffix), error, all_to: None, rules })
 }
 
-/// Whatever is said here is sent in a header one day.
+/// Validates a host name, which will later be sent in a `Location` header.
 fn host(name: String) -> S3Result<String> {
     match name.parse::<Authority>() {
         Ok(_) => Ok(name),
-        Err(_) => Err(s3_error!(InvalidArgument, "{} is no host.", names::xml_text(name))),
+        Err(_) => Err(s3_error!(InvalidArgument, "{} is not a valid host name.", names::xml_text(name))),
     }
 }
 
@@ -111,7 +108,7 @@ fn status(sent: &str, codes: core::ops::RangeInclusive<u16>, what: &str, valid: 
     })
 }
 
-fn rule(sent: SentRule) -> S3Result<RoutingRule> {
+fn rule(sent: S3Rule) -> S3Result<RoutingRule> {
     let Redirect { host_name, http_redirect_code, protocol, replace_key_prefix_with, replace_key_with } = sent.redirect;
     let says_nothing = host_name.is_none()
         && http_redirect_code.is_none()
@@ -165,12 +162,12 @@ fn shown(website: Website) -> WebsiteConfiguration {
     }
 }
 
-fn rule_shown(rule: RoutingRule) -> SentRule {
+fn rule_shown(rule: RoutingRule) -> S3Rule {
     let RoutingRule { prefix, failed, host, protocol, status, prefix_with, key_with } = rule;
     let conditioned = prefix.is_some() || failed.is_some();
     let condition =
         Condition { http_error_code_returned_equals: failed.map(|code| code.to_string()), key_prefix_equals: prefix };
-    SentRule {
+    S3Rule {
         condition: conditioned.then_some(condition),
         redirect: Redirect {
             host_name: host,
@@ -182,7 +179,7 @@ fn rule_shown(rule: RoutingRule) -> SentRule {
     }
 }
 
-/// Where a redirection leads, as a header carries it; none where it cannot.
+/// Converts a redirect target to a header value, if it is valid as one.
 pub fn location(text: &str) -> Option<HeaderValue> {
     HeaderValue::try_from(text).ok()
 }
@@ -201,7 +198,7 @@ mod tests {
     }
 
     fn routed(condition: Option<Condition>, redirect: Redirect) -> WebsiteConfiguration {
-        WebsiteConfiguration { routing_rules: Some(vec![SentRule { condition, redirect }]), ..sent() }
+        WebsiteConfiguration { routing_rules: Some(vec![S3Rule { condition, redirect }]), ..sent() }
     }
 
     fn elsewhere(host: &str, protocol: Option<&'static str>) -> WebsiteConfiguration {
@@ -219,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_website_is_shown_as_it_was_sent() {
+    fn configuration_round_trips() {
         let failed = |code: &str| {
             Some(Condition { http_error_code_returned_equals: Some(code.into()), key_prefix_equals: Some("a/".into()) })
         };
@@ -240,9 +237,9 @@ mod tests {
         }
     }
 
-    /// As AWS answers them, by what was recorded there.
+    /// The expected codes were recorded from AWS.
     #[test]
-    fn what_is_no_website_is_refused() {
+    fn invalid_configurations_are_rejected() {
         let both = WebsiteConfiguration { index_document: sent().index_document, ..elsewhere("example.org", None) };
         let index = |suffix: &str| WebsiteConfiguration {
             index_document: Some(IndexDocument { suffix: suffix.into() }),
@@ -255,7 +252,7 @@ mod tests {
         };
         let coded = |code: &str| Redirect { http_redirect_code: Some(code.into()), ..Redirect::default() };
         let failed = Condition { http_error_code_returned_equals: Some("200".into()), ..Condition::default() };
-        let many = vec![SentRule { condition: None, redirect: to("x") }; 51];
+        let many = vec![S3Rule { condition: None, redirect: to("x") }; 51];
         for (refused, code) in [
             (both, "InvalidArgument"),
             (WebsiteConfiguration { index_document: None, ..sent() }, "InvalidArgument"),

@@ -1,8 +1,8 @@
-//! Which checksums go together in an upload, and what those of the parts become. Pure.
+//! The checksum rules of multipart uploads, and the combination of part checksums into an object checksum.
 //!
-//! An upload that was begun with an algorithm has it for every part: what a client does not send is computed, and another
-//! one is refused. One without takes each part as it comes, and the object has a checksum where the parts' can be put
-//! together; since a part without any gets the default kind, that is so for all clients that name none.
+//! If an upload was created with an algorithm, every part uses it: a missing checksum is computed, and a different
+//! algorithm is rejected. Otherwise each part may use any algorithm, and the object has a checksum if those of its
+//! parts can be combined. Parts without a checksum get the default algorithm, which can always be combined.
 
 use cairn_objects::checksum::{self, combine};
 use cairn_state_machine::rows::object::{Checksum, ChecksumKind};
@@ -12,7 +12,7 @@ use s3s::{S3Result, s3_error};
 
 use crate::protocol::{checksum_headers, names};
 
-/// What a request that begins an upload asks for, from its two headers.
+/// Parses `x-amz-checksum-algorithm` and `x-amz-checksum-type` of CreateMultipartUpload.
 pub fn requested(algorithm: Option<&str>, kind: Option<&str>) -> S3Result<Option<UploadChecksum>> {
     let Some(algorithm) = algorithm.filter(|algorithm| !algorithm.is_empty()) else {
         return match kind {
@@ -43,7 +43,7 @@ pub fn requested(algorithm: Option<&str>, kind: Option<&str>) -> S3Result<Option
     Ok(Some(UploadChecksum { kind: checksum, full_object }))
 }
 
-/// The kind that a part of an upload has to have, given the one that its client named.
+/// The algorithm for a part, given that of the upload and the one in the part's request.
 pub fn for_part(asked: Option<UploadChecksum>, named: Option<ChecksumKind>) -> S3Result<Option<ChecksumKind>> {
     match (asked, named) {
         (Some(asked), Some(named)) if asked.kind != named => Err(s3_error!(
@@ -56,7 +56,7 @@ pub fn for_part(asked: Option<UploadChecksum>, named: Option<ChecksumKind>) -> S
     }
 }
 
-/// The object's checksum, from those of its parts and their lengths.
+/// Computes the object's checksum from the checksums and lengths of its parts.
 pub fn for_object(asked: Option<UploadChecksum>, parts: &[(Option<Checksum>, u64)]) -> Option<Checksum> {
     let kind = match asked {
         Some(asked) => asked.kind,
@@ -75,12 +75,12 @@ pub fn for_object(asked: Option<UploadChecksum>, parts: &[(Option<Checksum>, u64
     Some(Checksum { kind, digest: combine::composite(kind, &digests), parts: Some(count) })
 }
 
-/// Whether a checksum is what a client says that it is. The number behind a composite one may be left out.
-pub fn matches(checksum: Option<&Checksum>, kind: ChecksumKind, said: &str) -> bool {
+/// Whether a checksum equals the value that the client sent. The `-N` suffix of a composite checksum is optional.
+pub fn matches(checksum: Option<&Checksum>, kind: ChecksumKind, claimed: &str) -> bool {
     let Some(checksum) = checksum.filter(|checksum| checksum.kind == kind) else { return false };
-    let (digest, number) = match (said.rsplit_once('-'), checksum.parts) {
+    let (digest, number) = match (claimed.rsplit_once('-'), checksum.parts) {
         (Some((digest, number)), Some(_)) => (digest, Some(number)),
-        _ => (said, None),
+        _ => (claimed, None),
     };
     let counted = number.is_none_or(|number| number.parse() == Ok(checksum.parts.unwrap_or_default()));
     counted && digest == checksum_headers::encode(&checksum.digest)
@@ -90,17 +90,17 @@ fn name(kind: ChecksumKind) -> String {
     checksum::name_and_length(kind).0.to_ascii_uppercase()
 }
 
-/// What an upload's checksum is called in answers.
+/// The algorithm and type of an upload's checksum, for responses.
 pub fn to_s3(asked: Option<UploadChecksum>) -> (Option<ChecksumAlgorithm>, Option<ChecksumType>) {
     let algorithm = asked.map(|asked| ChecksumAlgorithm::from(name(asked.kind)));
     (algorithm, asked.map(|asked| ChecksumType::from_static(names::checksum_type(!asked.full_object))))
 }
 
-macro_rules! said {
+macro_rules! claimed_checksums {
     ($($(#[$doc:meta])* $function:ident($sent:ty);)*) => { $(
         $(#[$doc])*
         pub fn $function(sent: &$sent) -> S3Result<Option<(ChecksumKind, &str)>> {
-            let mut said = [
+            let mut claimed = [
                 (ChecksumKind::Crc32, &sent.checksum_crc32),
                 (ChecksumKind::Crc32c, &sent.checksum_crc32c),
                 (ChecksumKind::Crc64Nvme, &sent.checksum_crc64nvme),
@@ -114,8 +114,8 @@ macro_rules! said {
             ]
             .into_iter()
             .filter_map(|(kind, text)| text.as_deref().map(|text| (kind, text)));
-            let first = said.next();
-            if said.next().is_some() {
+            let first = claimed.next();
+            if claimed.next().is_some() {
                 return Err(s3_error!(InvalidRequest, "Multiple checksum Types are not allowed."));
             }
             Ok(first)
@@ -123,11 +123,11 @@ macro_rules! said {
     )* };
 }
 
-said! {
-    /// The checksum that a completion says its object has.
-    said_of_object(CompleteMultipartUploadInput);
-    /// The checksum that a completion says a part has.
-    said_of_part(CompletedPart);
+claimed_checksums! {
+    /// The object checksum in a CompleteMultipartUpload request.
+    claimed_for_object(CompleteMultipartUploadInput);
+    /// The checksum of one part in a CompleteMultipartUpload request.
+    claimed_for_part(CompletedPart);
 }
 
 #[cfg(test)]
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn algorithms_and_types_go_together_as_on_aws() {
+    fn algorithm_and_type_combinations_match_aws() {
         use ChecksumKind::*;
         for (algorithm, kind, expected) in [
             (None, None, None),
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_have_the_kind_of_their_upload() {
+    fn part_algorithm_must_match_upload() {
         use ChecksumKind::*;
         assert_eq!(for_part(None, None).unwrap(), None);
         assert_eq!(for_part(None, Some(Sha1)).unwrap(), Some(Sha1));
@@ -178,9 +178,9 @@ mod tests {
         assert_eq!(mismatch.code().as_str(), "InvalidRequest");
     }
 
-    /// The parts' values and what they become are AWS's own, as clients' tests have them.
+    /// The expected values come from AWS, by way of the test suites of clients.
     #[test]
-    fn checksums_of_parts_become_one() {
+    fn part_checksums_are_combined() {
         let part = |kind, digest: &str| {
             use base64::Engine as _;
             let digest = base64::engine::general_purpose::STANDARD.decode(digest).unwrap();
@@ -193,7 +193,7 @@ mod tests {
         ];
         let composite = for_object(upload(ChecksumKind::Sha256, false), &sha256);
         assert_eq!(composite.as_ref().unwrap().parts, Some(3));
-        for (said, holds) in [
+        for (claimed, holds) in [
             ("uWBwpe1dxI4Vw8Gf0X9ynOdw/SS6VBzfWm9giiv1sf4=-3", true),
             ("uWBwpe1dxI4Vw8Gf0X9ynOdw/SS6VBzfWm9giiv1sf4=", true),
             ("uWBwpe1dxI4Vw8Gf0X9ynOdw/SS6VBzfWm9giiv1sf4=-2", false),
@@ -201,10 +201,10 @@ mod tests {
             ("bad", false),
             ("", false),
         ] {
-            assert_eq!(matches(composite.as_ref(), ChecksumKind::Sha256, said), holds, "{said}");
-            assert!(!matches(composite.as_ref(), ChecksumKind::Sha1, said), "another kind");
+            assert_eq!(matches(composite.as_ref(), ChecksumKind::Sha256, claimed), holds, "{claimed}");
+            assert!(!matches(composite.as_ref(), ChecksumKind::Sha1, claimed), "another kind");
         }
-        assert_eq!(for_object(None, &sha256), None, "hashes do not combine, and nobody asked for a composite");
+        assert_eq!(for_object(None, &sha256), None, "hashes cannot be combined, and no composite was requested");
         let mixed = [part(ChecksumKind::Crc32, "AAAAAA=="), part(ChecksumKind::Crc32c, "AAAAAA==")];
         assert_eq!(for_object(None, &mixed), None);
         assert_eq!(for_object(None, &[(None, 5)]), None);

@@ -1,15 +1,15 @@
-//! CompleteMultipartUpload: the parts that a client names become an object.
+//! CompleteMultipartUpload: turns the listed parts into an object.
 //!
 //! ```text
-//! upload and parts at one index -> judged -> pages of 64 parts fill a manifest -> the version is made, the upload ends
-//!        ^                                        |                                  |
-//!        +----- a part was put again meanwhile ---+----------------------------------+
+//! read upload and parts in one view -> validate -> fill a manifest, 64 parts per page -> create the version, end the upload
+//!        ^                                                |                                     |
+//!        +----------- a part was replaced meanwhile ------+-------------------------------------+
 //! ```
 //!
-//! Each page counts its parts once more, so the upload is whole until the last operation, whatever happens to whoever
-//! completes it; the manifest of an attempt that came to nothing is given up. Ten thousand parts are some forty entries of
-//! the log, seconds at most: no answer is begun before its outcome is known, as AWS does with spaces, so that the
-//! status always tells the truth. Who completes again what is completed, because no answer came, is answered the same.
+//! Each page adds a reference to its parts, so the upload stays intact until the last operation, even if the gateway
+//! crashes. The manifest of a failed attempt is released. Ten thousand parts take about forty log entries and a few
+//! seconds at most. Unlike AWS, the gateway therefore does not send an early 200 with whitespace, and the status is
+//! always accurate. Completion is idempotent: a retry gets the same response.
 
 use std::sync::Arc;
 
@@ -44,23 +44,23 @@ use crate::s3::object::preconditions;
 use crate::s3::sse::request::{CUSTOMER_KEY_HEADERS, customer_key, validate_repeated};
 use crate::s3::sse::response::customer_key_headers;
 
-/// The least that a part has which is not the last one.
+/// The minimum size of every part but the last.
 const PART_BYTES_MIN: u64 = 5 * MIB;
 
-/// How many pages go into one entry of the log: other requests wait while one is applied.
+/// Manifest pages per log entry. Other requests wait while an entry is applied.
 const PAGES_AT_ONCE: usize = 4;
 
-/// How many parts are looked at at a time.
+/// How many part rows are read at a time.
 const PARTS_PAGE: usize = 1000;
 
-/// How often the parts are looked at again because one of them was put again before it was counted.
+/// The maximum number of attempts when parts are replaced concurrently.
 const ATTEMPTS_MAX: usize = 8;
 
-/// A part, as the client names it.
+/// A part as listed in the request.
 #[derive(Debug)]
 struct Asked {
     number: u16,
-    /// None where it is no MD5, and so no part's.
+    /// `None` if the ETag is not an MD5, in which case it matches no part.
     md5: Option<[u8; 16]>,
     checksum: Option<(ChecksumKind, String)>,
 }
@@ -69,7 +69,7 @@ impl Asked {
     fn understood(part: &CompletedPart) -> S3Result<Self> {
         let (Some(number), Some(tag)) = (part.part_number, &part.e_tag) else { return Err(s3_error!(MalformedXML)) };
         let tag = preconditions::parse(tag.value()).filter(|tag| tag.parts.is_none());
-        let checksum = checksum::said_of_part(part)?.map(|(kind, text)| (kind, text.to_owned()));
+        let checksum = checksum::claimed_for_part(part)?.map(|(kind, text)| (kind, text.to_owned()));
         Ok(Self { number: number_of(number)?, md5: tag.map(|tag| tag.md5), checksum })
     }
 }
@@ -81,7 +81,7 @@ fn number_of(sent: PartNumber) -> S3Result<u16> {
     })
 }
 
-/// The parts that a client names, in order.
+/// Parses the list of parts and checks its order.
 fn asked(sent: Option<CompletedMultipartUpload>) -> S3Result<Vec<Asked>> {
     let parts = sent.ok_or_else(|| s3_error!(MalformedXML))?.parts.unwrap_or_default();
     if parts.is_empty() {
@@ -95,7 +95,7 @@ fn asked(sent: Option<CompletedMultipartUpload>) -> S3Result<Vec<Asked>> {
         let part = Asked::understood(part)?;
         match understood.last_mut() {
             Some(before) if before.number > part.number => return Err(s3_error!(InvalidPartOrder)),
-            // Who has put a part twice, and remembers both, means the later one.
+            // If a part number is listed twice, the later entry wins.
             Some(before) if before.number == part.number => *before = part,
             _ => understood.push(part),
         }
@@ -107,7 +107,7 @@ fn invalid_part() -> S3Error {
     s3_error!(InvalidPart)
 }
 
-/// A completion whose request was understood.
+/// A parsed CompleteMultipartUpload request.
 #[derive(Debug)]
 struct Completion {
     bucket: String,
@@ -122,14 +122,13 @@ struct Completion {
     customer: Option<CustomerKey>,
 }
 
-/// The parts, found and judged.
+/// The validated parts, and the ETag and checksum of the object.
 struct Judged {
     chosen: Vec<ChosenPart>,
     etag: Etag,
     checksum: Option<Checksum>,
 }
 
-/// Completes an upload.
 pub async fn complete(
     context: &Arc<Context>,
     authorized: AuthorizedWrite,
@@ -140,7 +139,7 @@ pub async fn complete(
     let completion = Completion::understood(input, location, headers)?;
     let key_headers = completion.customer.as_ref().map(customer_key_headers).unwrap_or_default();
     let context = Arc::clone(context);
-    // A task of its own: a client that vanishes now must not leave it undecided.
+    // Run in a separate task, so that a client disconnect cannot cancel it halfway.
     let completed = tokio::spawn(carried(async move { completion.carry_out(&context, authorized).await }));
     let output = completed.await.map_err(|error| ObjectError::Unknown(error.to_string()))??;
     Ok(S3Response::with_headers(output, key_headers))
@@ -148,7 +147,7 @@ pub async fn complete(
 
 impl Completion {
     fn understood(input: CompleteMultipartUploadInput, location: String, headers: HeaderMap) -> S3Result<Self> {
-        let checksum = checksum::said_of_object(&input)?.map(|(kind, text)| (kind, text.to_owned()));
+        let checksum = checksum::claimed_for_object(&input)?.map(|(kind, text)| (kind, text.to_owned()));
         let size = input.mpu_object_size.map(|size| {
             u64::try_from(size).map_err(|_| {
                 s3_error!(InvalidRequest, "Value for x-amz-mp-object-size header is less than zero: '{size}'")
@@ -175,7 +174,7 @@ impl Completion {
     ) -> Result<CompleteMultipartUploadOutput, GatewayError> {
         for _ in 0..ATTEMPTS_MAX {
             match self.attempt(context, &mut authorized).await {
-                // Somebody else was faster, with the upload or with one of its parts: what that means, the rows say now.
+                // A concurrent request changed the upload or a part. Read the rows again.
                 Err(GatewayError::Object(ObjectError::Refused(
                     Refusal::PartChanged { .. } | Refusal::NoSuchUpload | Refusal::AuthorizationChanged,
                 ))) => {}
@@ -213,11 +212,11 @@ impl Completion {
                 Err(GatewayError::Object(ObjectError::Refused(refusal)))
             }
             Outcome::Refused(refusal) => Err(refusal.into()),
-            other => Err(unexpected("the completion of an upload", &other)),
+            other => Err(unexpected("CompleteUpload", &other)),
         }
     }
 
-    /// What is answered where there is no such upload any more: what was answered when it was completed, if it was.
+    /// Handles a missing upload. If the current version came from it, returns the original response again.
     fn completed_before(
         &self,
         context: &Context,
@@ -237,8 +236,8 @@ impl Completion {
         }
     }
 
-    /// As on AWS the customer's key need not come again unless a checksum was asked for when the upload began, or is sent now. One that comes must be the
-    /// one that the parts have. Without it the parts' checksums cannot be combined, and the object has none.
+    /// As on AWS, an SSE-C key is required only if a checksum was requested at creation or is sent now. A key that is
+    /// sent must match that of the parts. Without the key, part checksums cannot be combined, and the object has none.
     fn judge_encryption(&self, context: &Context, upload: &UploadRow) -> Result<DigestView, GatewayError> {
         let kept = upload.encryption.as_ref();
         validate_repeated(&self.headers, kept)?;
@@ -249,7 +248,7 @@ impl Completion {
         Ok(DigestView::new(kept, context.objects.keys().unwrap_key(kept, self.customer.as_ref())?.as_ref()))
     }
 
-    /// Compares what the client says with what is there.
+    /// Validates the listed parts against the stored ones.
     fn judge(
         &self,
         view: &View,
@@ -295,7 +294,7 @@ impl Completion {
         Ok(Judged { chosen, etag: Etag { md5: md5.finish(), parts: Some(parts) }, checksum })
     }
 
-    /// Compares what the client says of the object.
+    /// Validates the size and checksum that the client claims for the object.
     fn judge_whole(&self, size: u64, checksum: Option<&Checksum>) -> S3Result<()> {
         if size > OBJECT_BYTES_MAX {
             return Err(s3_error!(EntityTooLarge));
@@ -323,7 +322,7 @@ impl Completion {
         }
     }
 
-    /// Fills a manifest with the parts and makes it the object.
+    /// Fills a manifest with the parts and commits it as the object.
     async fn commit(
         &self,
         context: &Context,
@@ -389,7 +388,7 @@ impl Completion {
     }
 }
 
-/// Where the object is, as the client can ask for it.
+/// The object's URL, in the addressing style that the client used.
 fn location(scheme: &str, headers: &HeaderMap, bucket: &str, key: &str) -> String {
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let key = url_encoding::encode(key);
@@ -414,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_of_parts_are_understood_or_refused() {
+    fn part_list_is_validated() {
         let tag = "25f9e794323b453885f5181f1b624d0b";
         let asked = |parts| asked(Some(CompletedMultipartUpload { parts }));
         assert_eq!(super::asked(None).unwrap_err().code().as_str(), "MalformedXML");
@@ -423,7 +422,7 @@ mod tests {
         assert_eq!((list[1].number, list[1].md5.is_some()), (10_000, false));
         let twice = asked(Some(vec![part(1, "one"), part(2, "other"), part(2, tag), part(3, tag)])).unwrap();
         assert_eq!(twice.iter().map(|part| part.number).collect::<Vec<_>>(), [1, 2, 3]);
-        assert!(twice[1].md5.is_some(), "the later one counts");
+        assert!(twice[1].md5.is_some(), "the later entry wins");
         let nameless = CompletedPart { e_tag: None, ..part(1, tag) };
         let numberless = CompletedPart { part_number: None, ..part(1, tag) };
         for (list, code) in [
@@ -441,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn locations_are_as_the_client_addressed_the_bucket() {
+    fn location_matches_addressing_style() {
         for (host, expected) in [
             ("localhost:9000", "http://localhost:9000/photos/a%20b/c"),
             ("photos.localhost:9000", "http://photos.localhost:9000/a%20b/c"),

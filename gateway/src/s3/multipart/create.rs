@@ -1,4 +1,4 @@
-//! CreateMultipartUpload: everything that is said of the object is said here.
+//! CreateMultipartUpload, which sets all attributes of the future object.
 
 use cairn_iam::ANONYMOUS;
 use cairn_objects::encryption::WrappedDataKey;
@@ -17,7 +17,6 @@ use crate::s3::object::attributes::ObjectHeaders;
 use crate::s3::object::{lock, storage_class};
 use crate::s3::sse::response::SetEncryption;
 
-/// Begins an upload.
 pub async fn create(
     context: &Context,
     mut authorized: AuthorizedWrite,
@@ -50,7 +49,7 @@ pub async fn create(
     };
     let upload = match authorized.commit(create).await? {
         Outcome::UploadCreated(upload) => upload,
-        other => return Err(unexpected("the beginning of an upload", &other)),
+        other => return Err(unexpected("CreateUpload", &other)),
     };
     let (checksum_algorithm, checksum_type) = checksum::to_s3(checksum);
     let abort_rule = context.abort_rule(&context.client.read_stale(), bucket, &key, context.clock.wall())?;

@@ -1,4 +1,4 @@
-//! ListParts: what an upload has so far.
+//! ListParts.
 
 use cairn_metadata::query;
 use cairn_objects::encryption::digests::DigestView;
@@ -18,10 +18,10 @@ use crate::s3::object::storage_class;
 use crate::s3::sse;
 use crate::s3::sse::request::CUSTOMER_KEY_HEADERS;
 
-/// The most parts in one answer: what S3 gives, whatever is asked for.
+/// The S3 limit on the parts in a page.
 const PAGE_MAX: i32 = 1000;
 
-/// Answers ListParts. The customer's key need not come; one that does must be the one that the parts have.
+/// An SSE-C key is optional, but if one is sent it must match that of the parts.
 pub fn list(
     context: &Context,
     decision: &Decision,
@@ -45,7 +45,7 @@ pub fn list(
         context.objects.keys().check_access(row.encryption.as_ref(), customer.as_ref())?;
     }
     let digests = context.objects.keys().digest_view(row.encryption.as_ref(), customer.as_ref());
-    // Behind the greatest number there is nothing.
+    // A marker beyond the largest part number yields an empty page.
     let behind = u16::try_from(marker).unwrap_or(u16::MAX);
     let (parts, more) = match limit {
         0 => (Vec::new(), false),

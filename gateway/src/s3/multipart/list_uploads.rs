@@ -1,4 +1,4 @@
-//! ListMultipartUploads: which uploads of a bucket are under way.
+//! ListMultipartUploads.
 
 use cairn_metadata::View;
 use cairn_metadata::query::{self, UploadsEntry, UploadsPage, UploadsRequest, UploadsStart};
@@ -14,7 +14,6 @@ use crate::s3::bucket::listing::{self, encoded, non_empty, non_empty_parameter};
 use crate::s3::multipart::{checksum, initiator, upload_id};
 use crate::s3::object::storage_class;
 
-/// Answers ListMultipartUploads.
 pub fn list(
     context: &Context,
     decision: &Decision,
@@ -41,7 +40,7 @@ pub fn list(
     Ok(output)
 }
 
-/// Where a client says that the page before ended. The upload is only looked at together with its key, as on AWS.
+/// The position at which the previous page ended. As on AWS, the upload id marker is ignored without a key marker.
 fn start(
     key: Option<&str>,
     upload: Option<&str>,

@@ -1,4 +1,4 @@
-//! UploadPart: a body that becomes a part, in place of the one with its number.
+//! UploadPart. A part replaces any earlier one with the same number.
 
 use cairn_core::DataKey;
 use cairn_objects::encryption::EncryptionStatus;
@@ -22,7 +22,6 @@ use crate::s3::sse;
 use crate::s3::sse::request::{CUSTOMER_KEY_HEADERS, validate_repeated};
 use crate::s3::sse::response::SetEncryption;
 
-/// Stores a part.
 pub async fn upload(
     context: &Context,
     mut authorized: AuthorizedWrite,
@@ -51,7 +50,8 @@ pub async fn upload(
     Ok(output)
 }
 
-/// What the parts of an upload are encrypted with, and what is answered of it. All have the data key that was drawn when the upload began.
+/// Returns the upload's data key and the encryption status for the response. All parts use the key that was generated
+/// when the upload was created.
 pub(super) fn open_data_key(
     context: &Context,
     upload: &UploadRow,
@@ -62,7 +62,7 @@ pub(super) fn open_data_key(
     Ok((context.objects.keys().unwrap_key(kept, sent.as_ref())?, EncryptionStatus::new(kept, sent.as_ref())))
 }
 
-/// Stores bytes, wherever they come from, as a part of an upload with this profile and data key.
+/// Stores a body as a part, with the upload's profile and data key.
 pub(super) async fn store_as_part(
     context: &Context,
     (authorized, guard): (&mut AuthorizedWrite, Guard),

@@ -1,13 +1,14 @@
-//! UploadPartCopy: a part of bytes that an object has already. None of them moves: the log counts their extents once more. Only
-//! where the upload asks for them in another way than they lie are they written [anew], like those of any part. So are encrypted ones: the
-//! parts of an upload have one data key.
+//! UploadPartCopy: creates a part from a range of an existing object.
 //!
-//! The tag of a part is the MD5 of its bytes, and a copy has none of its own to send: unless it is of a whole object whose
-//! tag and checksum say it, the bytes are read, in bounded steps like any other read, and hashed.
+//! Normally no data moves, and the part adds references to the source's extents. The data is rewritten if the upload
+//! has a different storage profile, or if either side is encrypted, because all parts of an upload share one data key.
+//!
+//! The ETag of a part is the MD5 of its data. Unless the range is a whole object whose ETag and checksum can be reused,
+//! the data is streamed and hashed.
 //!
 //! ```text
-//! source at one index, conditions judged -> hashed -> up to 8 extents: one operation
-//!        ^                                         \-> more: pages of 128 extents fill a manifest, then one operation
+//! find the source, check conditions -> hash -> up to 8 extents: one operation
+//!        ^                                  \-> more: fill a manifest, 128 extents per page, then one operation
 //!        +--- the source changed meanwhile ----------------------------+
 //! ```
 
@@ -40,25 +41,25 @@ use crate::s3::object::copy::Source;
 use crate::s3::object::part;
 use crate::s3::sse::response::SetEncryption;
 
-/// The longest range: what S3 copies at once.
+/// The S3 limit on the size of a copied range.
 const RANGE_BYTES_MAX: u64 = PUT_BYTES_MAX;
 
-/// How often the source is looked at again that changed before the copy was applied.
+/// The maximum number of attempts when the source changes concurrently.
 const ATTEMPTS_MAX: usize = 8;
 
-/// A copy whose request was understood.
+/// A parsed UploadPartCopy request.
 struct Copy {
     source: Source,
     range: Option<Range<u64>>,
     number: u16,
 }
 
-/// What a part is to be, and where its bytes are now.
+/// A part that will share the extents of its source.
 struct Part {
     to: UploadRef,
     guard: Guard,
     number: u16,
-    /// The rows in which its source was found, which are kept meanwhile.
+    /// The view in which the source was found. Holding it delays garbage collection of the source.
     view: View,
     bucket: BucketId,
     key: ObjectKey,
@@ -69,7 +70,6 @@ struct Part {
     checksum: Checksum,
 }
 
-/// Makes a part of bytes that are there.
 pub async fn copy(
     context: &Arc<Context>,
     mut authorized: AuthorizedWrite,
@@ -87,11 +87,11 @@ pub async fn copy(
             answered => return answered,
         }
     }
-    // Somebody overwrites the source faster than it can be looked at.
+    // The source keeps being overwritten.
     Err(ObjectError::Busy.into())
 }
 
-/// `x-amz-copy-source-range`: unlike other ranges both ends must be there, and one that is none is refused.
+/// Parses `x-amz-copy-source-range`. Unlike `Range`, it needs both ends, and a malformed value is an error.
 fn range_of(sent: &str) -> S3Result<Range<u64>> {
     let number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse::<u64>().ok());
     let ends = sent.strip_prefix("bytes=").and_then(|ends| ends.split_once('-'));
@@ -134,7 +134,7 @@ impl Copy {
         };
         let modified = match outcome {
             Outcome::PartPut { modified } => modified,
-            other => return Err(unexpected("the copy of a part", &other)),
+            other => return Err(unexpected("PutPart", &other)),
         };
         let mut result = CopyPartResult {
             e_tag: Some(names::etag(&digests.etag(etag))),
@@ -153,7 +153,7 @@ impl Copy {
         Ok(output)
     }
 
-    /// The source's bytes, which lie in plain, counted once more.
+    /// Creates the part by referencing the extents of an unencrypted source.
     async fn share(
         &self,
         context: &Arc<Context>,
@@ -170,13 +170,13 @@ impl Copy {
         let ObjectVersion { view, bucket, key, version, content, .. } = found;
         let part = Part { to, guard, number: self.number, view, bucket, key, version, content, range, md5, checksum };
         let context = Arc::clone(context);
-        // A task of its own: a client that vanishes now must not leave it undecided.
+        // Run in a separate task, so that a client disconnect cannot cancel it halfway.
         let committed = tokio::spawn(carried(async move { part.commit(&context).await }));
         let outcome = committed.await.map_err(|error| ObjectError::Unknown(error.to_string()))??;
         Ok(Stored { outcome, etag, checksum: kept })
     }
 
-    /// Which bytes of a source of this size are meant.
+    /// Resolves the requested range against the size of the source.
     fn bytes(&self, size: u64) -> Result<Range<u64>, GatewayError> {
         let range = self.range.clone().unwrap_or(0..size);
         if range.end > size {
@@ -195,7 +195,7 @@ impl Copy {
     }
 }
 
-/// What the source's own tag and checksum say of the part: where it is all of an object that came in one piece.
+/// Reuses the source's MD5 and checksum if the range is an entire single-part object.
 fn known(source: &Attributes, range: &Range<u64>, kind: ChecksumKind) -> Option<([u8; 16], Checksum)> {
     let checksum = source.checksum.as_ref()?;
     let whole = *range == (0..source.size) && source.etag.parts.is_none();
@@ -203,7 +203,7 @@ fn known(source: &Attributes, range: &Range<u64>, kind: ChecksumKind) -> Option<
     (whole && same).then(|| (source.etag.md5, checksum.clone()))
 }
 
-/// The same from the bytes, which lie in plain.
+/// Computes the MD5 and checksum by reading the unencrypted source.
 async fn read(
     context: &Context,
     found: &ObjectVersion,
@@ -213,7 +213,7 @@ async fn read(
     let source = ReadSource { view: found.view.clone(), content: found.content.clone(), cipher: None };
     let mut steps = context.objects.read(source, range).await?;
     let mut hasher = BodyHasher::new(&ExpectedDigests::default().with_default_kind(kind));
-    // A read that breaks off has said why in the log already.
+    // The reader has already logged the cause of a failure.
     while let Some(step) = steps.try_next().await.map_err(|error| ObjectError::Unavailable(error.to_string()))? {
         let length = step.len();
         let hash = move || {
@@ -227,7 +227,6 @@ async fn read(
 }
 
 impl Part {
-    /// Makes it a part.
     async fn commit(self, context: &Context) -> Result<Outcome, GatewayError> {
         let client = &context.client;
         let (mut manifest, mut operations) = (None, Vec::new());
@@ -265,7 +264,7 @@ impl Part {
         }
     }
 
-    /// Fills a manifest with pages of the source's extents, all but the last, which goes with the part.
+    /// Proposes all manifest pages but the last, which is returned to be proposed with the part.
     async fn fill(&self, manifest: &mut PendingManifest, client: &Client) -> Result<Operation, GatewayError> {
         let mut from = self.range.start;
         loop {
@@ -282,12 +281,12 @@ impl Part {
         }
     }
 
-    /// How many extents the range has from a byte on, so many at most are counted, and where the last of them ends.
+    /// Counts the extents of the range from offset `from`, up to `max`. Also returns where the last one ends.
     fn extents(&self, from: u64, most: usize) -> Result<(usize, u64), RowError> {
         let places = query::locate(&self.view, &self.content, from..self.range.end, most)?;
         let end = places.last().map(|place| place.object_offset + u64::from(place.length));
         let end =
-            end.ok_or_else(|| RowError::Damaged { key: String::new(), what: "a range without a place".into() })?;
+            end.ok_or_else(|| RowError::Damaged { key: String::new(), what: "no extent covers the range".into() })?;
         Ok((places.len(), end))
     }
 }
@@ -297,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_of_sources_have_both_ends() {
+    fn copy_range_needs_both_ends() {
         assert_eq!(range_of("bytes=0-0").unwrap(), 0..1);
         assert_eq!(range_of("bytes=5-9").unwrap(), 5..10);
         for none in [

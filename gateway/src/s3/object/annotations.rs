@@ -1,11 +1,11 @@
-//! Annotations: nothing can be annotated here, so every object has none. Clients that copy "all properties" ask for them.
+//! ListObjectAnnotations. Annotations are not implemented, so the list is always empty. Clients call this when they
+//! copy all properties of an object.
 
 use s3s::dto::{ListObjectAnnotationsInput, ListObjectAnnotationsOutput};
 
 use crate::authz::decision::Decision;
 use crate::protocol::error::GatewayError;
 
-/// Answers ListObjectAnnotations, of an object that is there.
 pub fn list(
     decision: &Decision,
     input: ListObjectAnnotationsInput,

@@ -1,4 +1,4 @@
-//! What a request that makes an object says about it beside the bytes.
+//! Parses the attributes of a new object from its request: content headers, metadata, tags, storage class and lock.
 
 use std::collections::HashMap;
 
@@ -14,28 +14,28 @@ use s3s::{S3Error, S3ErrorCode, s3_error};
 use crate::protocol::tags::{self, Tags};
 use crate::s3::object::lock;
 
-/// The most bytes of user metadata, names and values together: what S3 allows.
+/// The S3 limit on user metadata, counting names and values.
 const METADATA_BYTES_MAX: usize = 2 * 1024;
 
-/// The most bytes of the headers that are kept: what S3 allows for all of a request's.
+/// Limit on the stored content headers. It equals S3's limit on all request headers.
 const CONTENT_HEADERS_BYTES_MAX: usize = 8 * 1024;
 
-/// What a client said, checked, before its bytes are there.
+/// The validated attributes from a request, available before the body is read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ObjectHeaders {
-    /// The headers that are given back.
+    /// The headers that are stored and returned on reads.
     pub headers: ContentHeaders,
     /// `x-amz-meta-*`, sorted.
     pub metadata: Vec<(String, String)>,
     /// `x-amz-tagging`.
     pub tags: Option<Tags>,
-    /// `x-amz-storage-class`, where it was sent. [`storage_class::choose`](crate::s3::object::storage_class::choose) says what it means.
+    /// `x-amz-storage-class`, if present. See [`storage_class::choose`](crate::s3::object::storage_class::choose).
     pub class: Option<StorageClass>,
     /// `x-amz-object-lock-*`.
     pub lock: Option<VersionLock>,
 }
 
-/// What a request sent of it, unchecked.
+/// The same attributes before validation.
 #[derive(Debug)]
 pub struct RawObjectHeaders {
     headers: ContentHeaders,
@@ -47,16 +47,16 @@ pub struct RawObjectHeaders {
     hold: Option<ObjectLockLegalHoldStatus>,
 }
 
-/// A request that describes an object. s3s names the fields of each alike, and shares no type between them.
+/// An s3s input that describes a new object. These types have the same field names but share no trait.
 pub trait HasObjectHeaders {
-    /// Takes it out of the request.
+    /// Moves the attributes out of the input.
     fn take(&mut self) -> RawObjectHeaders;
 
-    /// What a header said that is given back, by its name in lower case.
-    fn kept(&mut self, header: &str) -> Option<&mut Option<String>>;
+    /// The field for a content header, given its lower-case name.
+    fn content_header_mut(&mut self, header: &str) -> Option<&mut Option<String>>;
 }
 
-macro_rules! describes {
+macro_rules! impl_has_object_headers {
     ($($input:ty),*) => { $(
         impl HasObjectHeaders for $input {
             fn take(&mut self) -> RawObjectHeaders {
@@ -76,7 +76,7 @@ macro_rules! describes {
                 RawObjectHeaders { headers, metadata, tagging, class, mode, until, hold }
             }
 
-            fn kept(&mut self, header: &str) -> Option<&mut Option<String>> {
+            fn content_header_mut(&mut self, header: &str) -> Option<&mut Option<String>> {
                 match header {
                     "cache-control" => Some(&mut self.cache_control),
                     "content-disposition" => Some(&mut self.content_disposition),
@@ -91,10 +91,10 @@ macro_rules! describes {
     )* };
 }
 
-describes!(PutObjectInput, CopyObjectInput, CreateMultipartUploadInput);
+impl_has_object_headers!(PutObjectInput, CopyObjectInput, CreateMultipartUploadInput);
 
 impl ObjectHeaders {
-    /// Takes it out of a request.
+    /// Moves the attributes out of the input and validates them.
     pub fn take(input: &mut impl HasObjectHeaders) -> Result<Self, S3Error> {
         let RawObjectHeaders { mut headers, metadata, tagging, class, mode, until, hold } = input.take();
         headers.content_encoding = headers.content_encoding.and_then(|value| without_aws_chunked(&value));
@@ -113,13 +113,13 @@ impl ObjectHeaders {
         Ok(described)
     }
 
-    /// About how many bytes an operation with these takes in the log, beside its key.
+    /// The approximate size that these attributes add to a log entry.
     pub fn weight(&self) -> usize {
         let pairs = |pairs: &[(String, String)]| bytes_of(pairs) + 8 * pairs.len();
         pairs(&self.metadata) + self.headers.weight() + self.tags.as_deref().map_or(0, pairs)
     }
 
-    /// The attributes, once the bytes are known.
+    /// Completes the attributes once the data has been written.
     pub fn attributes(self, profile: ProfileId, size: u64, etag: Etag, checksum: Option<Checksum>) -> Attributes {
         let Self { headers, metadata, tags, class: _, lock } = self;
         Attributes {
@@ -138,7 +138,7 @@ impl ObjectHeaders {
     }
 }
 
-/// Where the bucket's website leads whoever asks for the object there. S3 itself only gives it back.
+/// Validates `x-amz-website-redirect-location`.
 fn judge_redirect(location: Option<&str>) -> Result<(), S3Error> {
     if location.is_none_or(|to| ["/", "http://", "https://"].iter().any(|begin| to.starts_with(begin))) {
         return Ok(());
@@ -160,7 +160,7 @@ fn sorted(metadata: HashMap<String, String>) -> Vec<(String, String)> {
     metadata
 }
 
-/// `aws-chunked` is how the bytes travelled, not what they are.
+/// Removes `aws-chunked`, which describes the transfer and not the object.
 fn without_aws_chunked(value: &str) -> Option<String> {
     let kept: Vec<_> = value
         .split(',')
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_coding_of_the_journey_is_not_kept() {
+    fn aws_chunked_encoding_is_not_stored() {
         for (sent, kept) in [
             ("aws-chunked", None),
             ("aws-chunked,gzip", Some("gzip")),
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_weigh_and_are_checked() {
+    fn tags_are_validated_and_add_weight() {
         let mut input = PutObjectInput { tagging: Some("b=2&a=1".into()), ..PutObjectInput::default() };
         let tagged = ObjectHeaders::take(&mut input).unwrap();
         assert_eq!(tagged.tags, Some(vec![("a".into(), "1".into()), ("b".to_owned(), "2".to_owned())]));

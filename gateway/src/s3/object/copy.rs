@@ -1,20 +1,18 @@
-//! COPY: a version more of bytes that are there already. No byte moves: the log counts the source's extents, or its
-//! manifest, once more. Only a copy whose bytes are to lie in another way, because its storage class or its bucket asks for
-//! that, is written [anew].
+//! CopyObject.
+//!
+//! Normally no data moves: the new version adds a reference to the source's extents or manifest. The data is rewritten
+//! only if the copy has a different storage profile, or if exactly one side is encrypted. An encrypted copy of an
+//! encrypted source shares the data key, wrapped as the request specifies.
 //!
 //! ```text
-//! source: version at one index, its conditions judged -> that very version named in the operation -> applied
-//!                                   ^                                                                |
-//!                                   +--- the source changed meanwhile: look again, a few times <-----+
+//! find the source version, check conditions -> propose an operation that names this version -> applied
+//!        ^                                                     |
+//!        +--- the source changed meanwhile: retry <------------+
 //! ```
 //!
-//! A copy that is to be encrypted, of a source that is, shares its bytes as well: it has the same data key, sealed in another way. Only
-//! between plain and encrypted they are written anew.
-//!
-//! The copy keeps the source's ETag and checksum, parts included. S3 computes those of a single part anew, which means to
-//! read all bytes; who compares ETags of source and copy is better served like this. Only a checksum that is asked for is
-//! computed from the bytes, where the source has one of another kind or one of its parts' checksums. What is written anew is one
-//! part, and has the ETag of one.
+//! A shared copy keeps the source's ETag and checksum, even if they are multipart ones. S3 recomputes them, but that
+//! needs a full read and defeats clients that compare the ETags of source and copy. A checksum is computed only if one
+//! is requested and the source's is composite or uses another algorithm. A rewritten copy has a single-part ETag.
 
 use cairn_core::units::PUT_BYTES_MAX;
 use cairn_core::{BucketId, DataKey};
@@ -42,13 +40,13 @@ use crate::s3::sse;
 use crate::s3::sse::request::COPY_SOURCE_KEY_HEADERS;
 use crate::s3::sse::response::SetEncryption;
 
-/// The longest source: what S3 copies at once.
+/// The S3 limit on the size of a copy source.
 const SOURCE_BYTES_MAX: u64 = PUT_BYTES_MAX;
 
-/// How often the source is looked at again that changed before the copy was applied.
+/// The maximum number of attempts when the source changes concurrently.
 const ATTEMPTS_MAX: usize = 8;
 
-/// What a request says about the source of a copy, other than its name.
+/// The conditions and SSE-C key for the source of a copy.
 #[derive(Debug)]
 pub struct Source {
     names_version: bool,
@@ -57,7 +55,7 @@ pub struct Source {
 }
 
 impl Source {
-    /// Understands `x-amz-copy-source` and the conditions that go with it.
+    /// Parses `x-amz-copy-source` and its related headers.
     pub fn new(source: &CopySource, headers: &http::HeaderMap) -> S3Result<Self> {
         let names_version = matches!(source, CopySource::Bucket { version_id: Some(_), .. });
         let conditions = ReadConditions::from_headers(headers, &preconditions::COPY_SOURCE_HEADERS);
@@ -65,12 +63,12 @@ impl Source {
         Ok(Self { names_version, conditions, customer })
     }
 
-    /// What its bytes are encrypted with, for whoever sent this request.
+    /// Unwraps the source's data key, if it is encrypted.
     pub fn cipher(&self, context: &Context, found: &ObjectVersion) -> Result<Option<DataKey>, GatewayError> {
         Ok(context.objects.keys().unwrap_key(found.attributes.encryption.as_ref(), self.customer.as_ref())?)
     }
 
-    /// The version that is meant now, if its conditions hold.
+    /// Finds the source version and checks its conditions.
     pub fn find(&self, context: &Context, decision: &Decision) -> Result<ObjectVersion, GatewayError> {
         let found = decision.source().map_err(|fault| match fault {
             GatewayError::Object(ObjectError::DeleteMarker { named: Some(_), .. }) => s3_error!(
@@ -83,7 +81,7 @@ impl Source {
         self.conditions
             .evaluate(&context.objects.keys().visible_etag(&found.attributes), found.modified, context.clock.wall())
             .map_err(|fault| match fault {
-                // What a reader has already need not be sent again; what was to be copied was not.
+                // A failed condition on a copy is always 412, never 304.
                 GatewayError::NotModified { .. } => GatewayError::Object(ObjectError::PreconditionFailed),
                 fault => fault,
             })?;
@@ -91,7 +89,7 @@ impl Source {
     }
 }
 
-/// A COPY whose request was understood.
+/// A parsed CopyObject request.
 struct Copy {
     source: Source,
     described: ObjectHeaders,
@@ -102,13 +100,12 @@ struct Copy {
     encryption: Option<EncryptionMode>,
 }
 
-/// A source that was found, and what it is read with.
+/// The source version and its data key.
 struct Opened {
     found: ObjectVersion,
     cipher: Option<DataKey>,
 }
 
-/// Answers CopyObject.
 pub async fn copy(
     context: &Context,
     mut authorized: AuthorizedWrite,
@@ -123,7 +120,7 @@ pub async fn copy(
             answered => return answered,
         }
     }
-    // Somebody overwrites the source faster than it can be looked at.
+    // The source keeps being overwritten.
     Err(ObjectError::Busy.into())
 }
 
@@ -165,7 +162,7 @@ impl Copy {
             )
             .into());
         }
-        // Who names a version of the same key wants it to be the newest again.
+        // Copying a specific version onto its own key restores it, and is always allowed.
         let in_place = (found.bucket, &found.key) == (bucket, &key) && !self.source.names_version;
         if in_place && !self.changes_something() {
             return Err(s3_error!(
@@ -182,7 +179,8 @@ impl Copy {
         let (cipher, encryption, said) = WrappedDataKey::parts(self.key_of_copy(context, &source, bucket)?);
         let digests = DigestView::new(encryption.as_ref(), cipher.as_ref());
         let attributes = Attributes { encryption, ..self.attributes(&source.found, bucket)? };
-        // What is put in place of an object while that is copied onto itself came later, and stays: the copy looks again.
+        // A self-copy must not overwrite a concurrent PUT, so it is conditional on the source's ETag and retries if
+        // that fails.
         let guarded = in_place && self.conditions.is_empty();
         let conditions = match guarded {
             true => Conditions { if_match: Some(EtagCondition::OneOf(vec![attributes.etag])), ..Conditions::default() },
@@ -230,8 +228,8 @@ impl Copy {
         Ok(output)
     }
 
-    /// What the copy is encrypted with: the data key of its source, sealed as this request or the bucket wishes, or a new one where the
-    /// source has none. Where nobody wishes anything, a copy of what the server encrypts is encrypted like that.
+    /// The data key of the copy: the source's key wrapped in the requested or default mode, or a new key if the source
+    /// is unencrypted. If no mode is specified, a source under a master key passes its encryption on.
     fn key_of_copy(
         &self,
         context: &Context,
@@ -254,7 +252,7 @@ impl Copy {
         })
     }
 
-    /// The source's bytes, counted once more.
+    /// Creates the copy by referencing the source's data.
     async fn share(
         &self,
         context: &Context,
@@ -285,7 +283,7 @@ impl Copy {
         Ok(Stored { outcome, etag, checksum }.accepted()?)
     }
 
-    /// The source's bytes, read and stored as a PUT would be.
+    /// Creates the copy by reading the source and writing it like a PUT.
     async fn write_anew(
         &self,
         context: &Context,
@@ -306,22 +304,22 @@ impl Copy {
         Ok(context.objects.put(authorized, body, to, purpose).await.map_err(rewrite::source_error)?)
     }
 
-    /// Whether a copy of an object onto itself would differ from it.
+    /// Whether a copy of an object onto itself would change anything.
     fn changes_something(&self) -> bool {
         let redirects = self.described.headers.website_redirect.is_some();
         let asks = self.described.class.is_some() || self.checksum.is_some() || self.encryption.is_some();
         self.replaces_metadata || redirects || asks
     }
 
-    /// What the copy is: what the source is, where nothing else was asked for.
+    /// The attributes of the copy: those of the source, unless the request replaces them.
     fn attributes(&self, found: &ObjectVersion, bucket: BucketId) -> Result<Attributes, GatewayError> {
         let source = found.attributes.clone();
         let mut described = self.described.clone();
-        // As for a PUT: without a class it is that of the bucket, so a copy survives what the rest of the bucket does.
+        // As for a PUT, the default is the bucket's profile, so the copy is as durable as the rest of the bucket.
         let profile = storage_class::choose(&found.view, bucket, &mut described)?;
         let (headers, metadata) = match self.replaces_metadata {
             true => (described.headers, described.metadata),
-            // Where a website leads on is a matter of the key, and not copied. Nor is the class.
+            // The website redirect and the storage class are never copied.
             false => {
                 let ContentHeaders { website_redirect, class, .. } = described.headers;
                 (ContentHeaders { website_redirect, class, ..source.headers }, source.metadata)
@@ -336,7 +334,7 @@ impl Copy {
             checksum: source.checksum,
             tags: if self.replaces_tags { described.tags } else { source.tags },
             upload: None,
-            // Neither what keeps the source nor who may read it is copied: only its writer can want that.
+            // Object Lock settings and the ACL come from the request, never from the source.
             lock: described.lock,
             acl: None,
             encryption: None,
@@ -344,7 +342,7 @@ impl Copy {
     }
 }
 
-/// About how many bytes these attributes take in the log.
+/// The approximate size that these attributes add to a log entry.
 fn weight_of(attributes: &Attributes) -> usize {
     let Attributes { headers, metadata, tags, encryption, .. } = attributes.clone();
     let described = ObjectHeaders { headers, metadata, tags, class: None, lock: None };

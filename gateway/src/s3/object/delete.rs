@@ -1,4 +1,4 @@
-//! DELETE, of one object or of up to a thousand.
+//! DeleteObject and DeleteObjects.
 
 use cairn_core::{BucketId, ObjectKey};
 use cairn_metadata::query;
@@ -20,13 +20,13 @@ use crate::protocol::error::{GatewayError, unexpected};
 use crate::protocol::{error_document, names};
 use crate::s3::object::{lock, preconditions};
 
-/// The most keys in one request: what S3 allows.
+/// The S3 limit on the keys in one request.
 const KEYS_MAX: usize = 1000;
 
 /// The most bytes of keys and guards in one proposal, well below what one may have.
 const PROPOSAL_BYTES_MAX: usize = 512 * 1024;
 
-/// What a delete did, in S3's words.
+/// The result of one deletion.
 #[derive(Debug, Default)]
 struct Done {
     version_id: Option<String>,
@@ -37,7 +37,7 @@ struct Done {
 struct Deletion {
     bucket: BucketId,
     key: ObjectKey,
-    /// The version, as the client named it.
+    /// The version id as the client sent it.
     named: Option<String>,
     version: VersionChoice,
     conditions: Conditions,
@@ -51,11 +51,11 @@ impl Deletion {
         Operation::DeleteObject { bucket: *bucket, key, version: *version, conditions, bypass: *bypass }
     }
 
-    /// What came of it.
+    /// Interprets the outcome of the operation.
     async fn done(&self, context: &Context, outcome: Outcome) -> Result<Done, GatewayError> {
         match outcome {
             Outcome::Deleted { version, null, marker } => {
-                // A version that was not there has not been kept, which is what was asked for: it is named all the same.
+                // Deleting a missing version succeeds, and its id is echoed.
                 let version_id = match (&self.named, version) {
                     (Some(_), Some(version)) => Some(cairn_objects::format_version_id(version, null)),
                     (Some(named), None) => Some(named.clone()),
@@ -71,8 +71,8 @@ impl Deletion {
         }
     }
 
-    /// A condition names an object, and there is none. To the log a delete marker and nothing at all are the same; to S3
-    /// they are not. Nothing was deleted either way, so it does no harm that the rows are looked at a moment later.
+    /// Handles a conditional delete that found no object. The state machine does not distinguish a delete marker from a
+    /// missing key, but S3 does. Nothing was deleted, so it is safe to check in a later view.
     async fn nothing_there(&self, context: &Context) -> Result<Done, GatewayError> {
         let view = context.client.read().await?;
         if query::version(&view, self.bucket, &self.key, self.version)?.is_some() {
@@ -80,13 +80,13 @@ impl Deletion {
         }
         match &self.conditions.if_match {
             Some(_) => Err(ObjectError::NoSuchKey.into()),
-            // Size and time only say which object is meant. One that is gone is as it was wanted.
+            // Size and time conditions only identify the object. If it is already gone, the delete succeeds.
             None => Ok(Done { version_id: self.named.clone(), marker: false }),
         }
     }
 }
 
-/// Deletes one object. Deleting what is not there is no error.
+/// Deletes one object. Succeeds if it does not exist.
 pub async fn delete(
     context: &Context,
     mut authorized: AuthorizedWrite,
@@ -104,7 +104,7 @@ pub async fn delete(
     Ok(DeleteObjectOutput { delete_marker: marker.then_some(true), version_id, ..DeleteObjectOutput::default() })
 }
 
-/// Deletes many objects, each with an outcome of its own.
+/// Deletes up to 1,000 objects, each with its own outcome.
 pub async fn delete_many(
     context: &Context,
     mut authorized: AuthorizedWrite,
@@ -117,7 +117,7 @@ pub async fn delete_many(
     }
     let mut report = Report { quiet: input.delete.quiet.unwrap_or(false), ..Report::default() };
     authorized.peek().await?;
-    // Keys whose guard was refused are authorized again in the next round.
+    // Keys whose guard was rejected are authorized again in the next round.
     while !pending.is_empty() {
         if let Err(fault) = authorized.peek().await {
             // Other keys may have been deleted already, so the error belongs to the remaining keys and not to the request.
@@ -188,14 +188,14 @@ async fn authorize_each(
 
 fn understood(object: &ObjectIdentifier) -> Result<(ObjectKey, VersionChoice, Conditions), S3Error> {
     let key = names::key(object.key.clone())?;
-    // Unlike a delete of one object: an id that was never given is one that is not there.
+    // Unlike in DeleteObject, a malformed version id means NoSuchVersion.
     let version = names::version(object.version_id.as_deref()).map_err(|_| s3_error!(NoSuchVersion))?;
     let tag = object.e_tag.as_ref().map(preconditions::from_etag);
     let conditions = preconditions::for_delete(tag.as_ref(), object.size, object.last_modified_time.as_ref())?;
     Ok((key, version, conditions))
 }
 
-/// What is answered, key by key.
+/// Collects the result for each key.
 #[derive(Debug, Default)]
 struct Report {
     quiet: bool,

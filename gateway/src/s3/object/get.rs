@@ -1,4 +1,4 @@
-//! GET and HEAD: which version, whether the client wants it, which bytes of it, and what is said beside them.
+//! GetObject and HeadObject: preconditions, ranges, parts and response headers.
 
 use core::ops::Range;
 
@@ -21,18 +21,18 @@ use crate::s3::object::{range, storage_class};
 use crate::s3::sse;
 use crate::s3::sse::request::CUSTOMER_KEY_HEADERS;
 
-/// What a read asks for, besides the object.
+/// The parameters of a read, other than the object.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadRequest<'a> {
-    /// Which part.
+    /// The `partNumber` parameter.
     pub part: Option<i32>,
-    /// Whether it is a GET.
+    /// True for GET, and false for HEAD.
     pub with_bytes: bool,
-    /// As they were sent: what s3s makes of conditions and ranges is less than they say.
+    /// The original headers, because s3s loses information when it parses conditions and ranges.
     pub headers: &'a HeaderMap,
 }
 
-/// The headers of the answer, and its bytes where they are asked for.
+/// Returns the response headers and, for a GET, the body.
 pub async fn read(
     context: &Context,
     decision: Decision,
@@ -59,7 +59,7 @@ pub async fn read(
     Ok((said.0, Some(body)))
 }
 
-/// Judges the conditions, and decides which bytes of a version are meant.
+/// Evaluates the preconditions, resolves the byte range and builds the response headers.
 fn decide(
     context: &Context,
     found: &ObjectVersion,
@@ -86,14 +86,14 @@ fn decide(
         None => range::resolve(sent.as_ref(), size)?,
     };
     let mut said = ResponseHeaders::for_object(attributes, range.end - range.start)?;
-    // A part without bytes is nothing that a range could name: it is answered like a whole object.
+    // `Content-Range` cannot express an empty range, so an empty part is returned like a whole object.
     if (sent.is_some() || part.is_some()) && !range.is_empty() {
         said.text(header::CONTENT_RANGE, Some(&range::content_range(&range, size)))?;
     }
     if let Some(count) = part.as_ref().and_then(|part| part.of) {
         said.0.insert(header::X_AMZ_MP_PARTS_COUNT, count.into());
     }
-    // A checksum is only said of the bytes that it is over.
+    // Return a checksum only if it covers exactly the bytes being sent.
     let whole = attributes.checksum.as_ref();
     let checksum = match &part {
         Some(Part { checksum, .. }) => checksum.as_ref(),
@@ -102,7 +102,7 @@ fn decide(
     if let Some(checksum) = checksum.filter(|_| asked.headers.contains_key(header::X_AMZ_CHECKSUM_MODE)) {
         said.checksum(checksum, whole.is_some_and(|whole| whole.parts.is_some()))?;
     }
-    // As on AWS: who names a version hears nothing of it, be it the newest one.
+    // As on AWS, a request with a version id gets no expiration header, even for the current version.
     if newest {
         let expiration = context.expiration(&found.view, found.bucket, &found.key, (attributes, *modified))?;
         said.text(header::X_AMZ_EXPIRATION, expiration.as_deref())?;
@@ -114,7 +114,7 @@ fn decide(
     Ok((range, said))
 }
 
-/// [Reads](read) for s3s, which has a type for each of the two requests, with the same fields.
+/// Calls [`read`] with the s3s input of GetObject or HeadObject, which have the same fields.
 macro_rules! read_for {
     ($context:ident, $decision:ident, $request:ident, with_bytes: $with_bytes:literal) => {{
         let S3Request { input, headers, extensions, .. } = $request;
@@ -130,31 +130,29 @@ macro_rules! read_for {
             (header::CONTENT_TYPE, input.response_content_type),
             (header::EXPIRES, expires),
         ];
-        let chosen = chosen(parameters, extensions.get())?;
-        let asked = ReadRequest {
+        let overrides = response_overrides(parameters, extensions.get())?;
+        let read_request = ReadRequest {
             part: input.part_number,
             with_bytes: $with_bytes,
             headers: extensions.get::<OriginalHeaders>().map_or(&headers, |sent| &sent.0),
         };
-        let (mut headers, bytes) = read($context, $decision, asked).await?;
-        headers.extend(chosen);
+        let (mut headers, bytes) = read($context, $decision, read_request).await?;
+        headers.extend(overrides);
         (headers, bytes)
     }};
 }
 
-/// Answers a GET.
 pub async fn get(
     context: &Context,
     decision: Decision,
     request: S3Request<GetObjectInput>,
 ) -> Result<S3Response<GetObjectOutput>, GatewayError> {
     let (headers, body) = read_for!(context, decision, request, with_bytes: true);
-    // s3s takes the status from it.
+    // s3s derives status 206 from this field.
     let content_range = headers.get(header::CONTENT_RANGE).and_then(|range| range.to_str().ok()).map(str::to_owned);
     Ok(S3Response::with_headers(GetObjectOutput { body, content_range, ..GetObjectOutput::default() }, headers))
 }
 
-/// Answers a HEAD.
 pub async fn head(
     context: &Context,
     decision: Decision,
@@ -164,14 +162,14 @@ pub async fn head(
     Ok(S3Response::with_headers(HeadObjectOutput::default(), headers))
 }
 
-/// What `response-*` parameters want to be said instead of what is kept: those that s3s has read, and those that went around it.
-fn chosen(parameters: [(HeaderName, Option<String>); 6], texts: Option<&NonAsciiHeaders>) -> S3Result<HeaderMap> {
+/// Collects the `response-*` overrides: those parsed by s3s, and the non-ASCII ones that bypassed it.
+fn response_overrides(parameters: [(HeaderName, Option<String>); 6], texts: Option<&NonAsciiHeaders>) -> S3Result<HeaderMap> {
     let parameters = parameters.into_iter().filter_map(|(name, text)| Some((name, text?)));
-    let mut chosen = HeaderMap::new();
+    let mut overrides = HeaderMap::new();
     for (name, text) in texts.into_iter().flat_map(NonAsciiHeaders::iter).chain(parameters) {
         let value = HeaderValue::try_from(text)
-            .map_err(|_| s3_error!(InvalidRequest, "response-{name} cannot be a header."))?;
-        chosen.insert(name, value);
+            .map_err(|_| s3_error!(InvalidRequest, "response-{name} is not a valid header value."))?;
+        overrides.insert(name, value);
     }
-    Ok(chosen)
+    Ok(overrides)
 }

@@ -1,4 +1,4 @@
-//! GetObjectAttributes: what is known of a version, without its bytes.
+//! GetObjectAttributes.
 
 use cairn_metadata::query::{self, ObjectPart, ObjectParts};
 use cairn_objects::ObjectVersion;
@@ -6,8 +6,8 @@ use cairn_objects::encryption::digests::DigestView;
 use cairn_state_machine::rows::object::Checksum;
 use http::HeaderMap;
 use s3s::dto::{
-    Checksum as SaidChecksum, ETag, GetObjectAttributesInput, GetObjectAttributesOutput, GetObjectAttributesParts,
-    ObjectPart as SaidPart,
+    Checksum as S3Checksum, ETag, GetObjectAttributesInput, GetObjectAttributesOutput, GetObjectAttributesParts,
+    ObjectPart as S3Part,
 };
 use s3s::{S3Request, s3_error};
 
@@ -19,7 +19,7 @@ use crate::s3::object::storage_class;
 use crate::s3::sse;
 use crate::s3::sse::request::CUSTOMER_KEY_HEADERS;
 
-/// What may be asked for.
+/// The attributes that a request selects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Wanted {
     etag: bool,
@@ -30,7 +30,7 @@ struct Wanted {
 }
 
 impl Wanted {
-    /// Reads the lists that the client sent. s3s takes a header for one name, whatever stands in it.
+    /// Parses `x-amz-object-attributes`. s3s does not split its comma-separated values.
     fn from_headers(headers: &HeaderMap) -> Result<Self, GatewayError> {
         let mut wanted = Self::default();
         let mut any = false;
@@ -57,7 +57,6 @@ impl Wanted {
     }
 }
 
-/// Answers what was asked for.
 pub fn attributes(
     context: &Context,
     decision: &Decision,
@@ -94,10 +93,10 @@ pub fn attributes(
     Ok(output)
 }
 
-/// The most parts that are told at once.
+/// The S3 limit on the parts in a page.
 const PARTS_MAX: i32 = 1000;
 
-/// A page of an object's parts; `None` for one that was not uploaded in parts.
+/// A page of an object's parts, or `None` if it was not a multipart upload.
 fn parts(
     found: &ObjectVersion,
     digests: &DigestView,
@@ -106,7 +105,7 @@ fn parts(
 ) -> Result<Option<GetObjectAttributesParts>, GatewayError> {
     let (marker, max) = (marker.unwrap_or(0), max.unwrap_or(PARTS_MAX).min(PARTS_MAX));
     let (Ok(after), Ok(limit)) = (u16::try_from(marker), usize::try_from(max)) else {
-        return Err(s3_error!(InvalidArgument, "Neither a part number nor a number of parts can be negative.").into());
+        return Err(s3_error!(InvalidArgument, "The part number marker and the maximum number of parts must not be negative.").into());
     };
     let Some(ObjectParts { count, parts, more }) = query::parts(&found.view, &found.content, after, limit)? else {
         return Ok(None);
@@ -122,9 +121,9 @@ fn parts(
     }))
 }
 
-fn part(part: &ObjectPart, digests: &DigestView) -> SaidPart {
+fn part(part: &ObjectPart, digests: &DigestView) -> S3Part {
     let checksum = digests.checksum(part.checksum.clone()).as_ref().map(said).unwrap_or_default();
-    SaidPart {
+    S3Part {
         checksum_crc32: checksum.checksum_crc32,
         checksum_crc32c: checksum.checksum_crc32c,
         checksum_crc64nvme: checksum.checksum_crc64nvme,
@@ -140,8 +139,8 @@ fn part(part: &ObjectPart, digests: &DigestView) -> SaidPart {
     }
 }
 
-fn said(checksum: &Checksum) -> SaidChecksum {
-    let mut said = SaidChecksum::default();
+fn said(checksum: &Checksum) -> S3Checksum {
+    let mut said = S3Checksum::default();
     names::set_attributes_checksum(checksum, &mut said);
     said
 }
@@ -159,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_of_attributes_are_read_however_they_are_split() {
+    fn attribute_lists_may_span_headers() {
         let both = Wanted { etag: true, size: true, ..Wanted::default() };
         for values in [&["ETag,ObjectSize"][..], &["ETag", "ObjectSize"], &[" ObjectSize , ETag,"]] {
             assert_eq!(wanted(values), Ok(both), "{values:?}");

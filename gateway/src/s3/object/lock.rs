@@ -1,4 +1,5 @@
-//! Retention and legal holds of versions: between S3's words and the state machine, which alone decides what they keep.
+//! Retention and legal holds of object versions. This module translates requests, and the state machine enforces the
+//! locks.
 
 use cairn_core::{VersionId, WallTime};
 use cairn_state_machine::Outcome;
@@ -16,7 +17,6 @@ use crate::context::Context;
 use crate::protocol::error::{GatewayError, missing_lock_configuration, unexpected};
 use crate::protocol::names;
 
-/// The mode that a client names.
 pub fn parse_mode(name: Option<&str>) -> S3Result<RetentionMode> {
     match name {
         Some(ObjectLockRetentionMode::GOVERNANCE) => Ok(RetentionMode::Governance),
@@ -32,7 +32,6 @@ fn name_of(mode: RetentionMode) -> &'static str {
     }
 }
 
-/// A mode as documents and headers show it.
 pub fn mode_to_s3(mode: RetentionMode) -> ObjectLockRetentionMode {
     ObjectLockRetentionMode::from_static(name_of(mode))
 }
@@ -45,7 +44,6 @@ fn hold_named(status: Option<&str>) -> Option<bool> {
     }
 }
 
-/// The status of a hold as it is shown.
 pub fn hold_to_s3(held: bool) -> ObjectLockLegalHoldStatus {
     ObjectLockLegalHoldStatus::from_static(if held {
         ObjectLockLegalHoldStatus::ON
@@ -54,7 +52,7 @@ pub fn hold_to_s3(held: bool) -> ObjectLockLegalHoldStatus {
     })
 }
 
-/// What `x-amz-object-lock-*` says of an object that is about to be made; `None` where there is no such header.
+/// Parses the `x-amz-object-lock-*` headers of a new object. Returns `None` if there are none.
 pub fn from_headers(mode: Option<&str>, until: Option<Timestamp>, hold: Option<&str>) -> S3Result<Option<VersionLock>> {
     let invalid = |what: &str| s3_error!(InvalidArgument, "{what}");
     let retention = match (mode, until) {
@@ -90,7 +88,7 @@ fn past() -> S3Error {
     s3_error!(InvalidArgument, "The retain until date must be in the future!")
 }
 
-/// A retention that is over before it begins would be a promise of nothing.
+/// Rejects a retention date that has already passed.
 pub fn require_future_date(lock: Option<&VersionLock>, now: WallTime) -> S3Result<()> {
     match lock.and_then(|lock| lock.retention) {
         Some(retention) if retention.until <= now => Err(past()),
@@ -98,12 +96,11 @@ pub fn require_future_date(lock: Option<&VersionLock>, now: WallTime) -> S3Resul
     }
 }
 
-/// What a request says of governance: who it may be bypassed for is judged before it gets here.
+/// Converts `x-amz-bypass-governance-retention`. Authorization has already checked the permission.
 pub fn bypass(asked: Option<bool>) -> Option<Bypass> {
     asked.unwrap_or(false).then_some(Bypass::Governance)
 }
 
-/// Says until when a version is retained.
 pub fn get_retention(decision: &Decision) -> Result<GetObjectRetentionOutput, GatewayError> {
     let lock = lock_of(decision)?;
     let Retention { mode, until } = lock.retention.ok_or_else(unlocked)?;
@@ -113,7 +110,6 @@ pub fn get_retention(decision: &Decision) -> Result<GetObjectRetentionOutput, Ga
     })
 }
 
-/// Says whether a version is on legal hold.
 pub fn get_hold(decision: &Decision) -> Result<GetObjectLegalHoldOutput, GatewayError> {
     let lock = lock_of(decision)?;
     let held = lock.legal_hold.ok_or_else(unlocked)?;
@@ -133,7 +129,7 @@ fn lock_of(decision: &Decision) -> Result<VersionLock, GatewayError> {
     Ok(attributes.lock.unwrap_or_default())
 }
 
-/// Retains a version. An empty document lifts what may be lifted.
+/// Sets the retention of a version. An empty document removes it, if that is allowed.
 pub async fn put_retention(
     context: &Context,
     mut authorized: AuthorizedWrite,
@@ -155,7 +151,7 @@ pub async fn put_retention(
     amended(authorized, Operation::SetRetention { bucket, key, version, retention, bypass }).await
 }
 
-/// Puts a version on legal hold, or lifts the hold.
+/// Sets or removes the legal hold of a version.
 pub async fn put_hold(
     mut authorized: AuthorizedWrite,
     input: PutObjectLegalHoldInput,
@@ -171,7 +167,7 @@ pub async fn put_hold(
 async fn amended(mut authorized: AuthorizedWrite, operation: Operation) -> Result<Option<String>, GatewayError> {
     match authorized.commit(|_| Ok(operation.clone())).await? {
         Outcome::Amended { version, null } => Ok((!null).then(|| VersionId::to_string(&version))),
-        other => Err(unexpected("the lock of a version", &other)),
+        other => Err(unexpected("an Object Lock change", &other)),
     }
 }
 
@@ -180,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_say_all_of_a_retention_or_nothing() {
+    fn retention_headers_must_come_together() {
         let until = || Some(names::timestamp(WallTime(5_000)));
         let retention = Some(Retention { mode: RetentionMode::Compliance, until: WallTime(5_000) });
         let lock = |retention, legal_hold| Some(VersionLock { retention, legal_hold });

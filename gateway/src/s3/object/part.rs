@@ -1,4 +1,4 @@
-//! The parts that a version was made of, for reads by part number.
+//! Resolves the `partNumber` parameter of a read to a byte range.
 
 use core::ops::Range;
 
@@ -10,21 +10,18 @@ use s3s::{S3Error, S3ErrorCode, s3_error};
 
 use crate::protocol::error::GatewayError;
 
-/// The highest number that a part may have.
 pub const PART_NUMBER_MAX: u16 = 10_000;
 
 /// One part of a version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Part {
-    /// Its bytes within the object.
+    /// The part's byte range within the object.
     pub range: Range<u64>,
-    /// The checksum over them, where one is kept.
     pub checksum: Option<Checksum>,
-    /// How many parts the object has; none where it was not uploaded in parts.
+    /// The number of parts in the object, or `None` if it was not a multipart upload.
     pub of: Option<u16>,
 }
 
-/// The number of a part, as a client sent it.
 pub fn parse_number(sent: i32) -> Result<u16, GatewayError> {
     let number = u16::try_from(sent).ok().filter(|number| (1..=PART_NUMBER_MAX).contains(number));
     number.ok_or_else(|| {
@@ -32,7 +29,7 @@ pub fn parse_number(sent: i32) -> Result<u16, GatewayError> {
     })
 }
 
-/// A part of a version. One that was not uploaded in parts is its own first part. The version's own digests must have been revealed.
+/// Finds a part of a version. A single-part object is its own part 1. The version's digests must already be decrypted.
 pub fn find(found: &ObjectVersion, digests: &DigestView, number: u16) -> Result<Part, GatewayError> {
     let attributes = &found.attributes;
     let Some(parts) = query::parts(&found.view, &found.content, number - 1, 1)? else {
@@ -41,7 +38,7 @@ pub fn find(found: &ObjectVersion, digests: &DigestView, number: u16) -> Result<
             _ => Err(not_satisfiable().into()),
         };
     };
-    // The one that follows the number before, which is another where this number was left out.
+    // Part numbers may have gaps, so the query can return a later part.
     let part = parts.parts.into_iter().find(|part| part.number == number).ok_or_else(not_satisfiable)?;
     Ok(Part {
         range: part.offset..part.offset + part.size,
@@ -50,7 +47,7 @@ pub fn find(found: &ObjectVersion, digests: &DigestView, number: u16) -> Result<
     })
 }
 
-/// A part number and a range cannot both say which bytes are meant.
+/// The error for a request with both `partNumber` and `Range`.
 pub fn range_conflict() -> GatewayError {
     s3_error!(InvalidRequest, "Cannot specify both Range header and partNumber query parameter").into()
 }
@@ -67,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_of_parts_are_bounded() {
+    fn part_number_must_be_in_range() {
         for (sent, expected) in [(1, Some(1)), (10_000, Some(10_000)), (0, None), (10_001, None), (-1, None)] {
             assert_eq!(parse_number(sent).ok(), expected, "{sent}");
         }

@@ -1,5 +1,5 @@
-//! Conditions of requests. Those of reads are decided here; those of writes are only translated: they are judged inside
-//! the state machine, when the write is applied.
+//! Conditional requests. Conditions on reads are evaluated here. Conditions on writes are only translated, and the
+//! state machine evaluates them when it applies the write.
 
 use std::time::UNIX_EPOCH;
 
@@ -8,16 +8,16 @@ use cairn_objects::ObjectError;
 use cairn_state_machine::operation::{Conditions, EtagCondition};
 use cairn_state_machine::rows::object::Etag;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-use s3s::dto::{ETag, ETagCondition as Sent, Timestamp};
+use s3s::dto::{ETag, ETagCondition as S3Condition, Timestamp};
 use s3s::{S3Result, s3_error};
 
 use crate::protocol::error::GatewayError;
 
-/// The headers in which a read says its conditions, in the order in which [`ReadConditions`] has them.
+/// The conditional headers of a read, in the field order of [`ReadConditions`].
 pub static READ_HEADERS: [HeaderName; 4] =
     [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_MODIFIED_SINCE, header::IF_UNMODIFIED_SINCE];
 
-/// Those in which a copy says the conditions of its source.
+/// The same for the source of a copy.
 pub static COPY_SOURCE_HEADERS: [HeaderName; 4] = [
     HeaderName::from_static("x-amz-copy-source-if-match"),
     HeaderName::from_static("x-amz-copy-source-if-none-match"),
@@ -25,12 +25,10 @@ pub static COPY_SOURCE_HEADERS: [HeaderName; 4] = [
     HeaderName::from_static("x-amz-copy-source-if-unmodified-since"),
 ];
 
-/// What a read asks of the version it finds.
+/// The preconditions of a read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReadConditions {
-    /// `If-Match`.
     pub if_match: Option<EtagCondition>,
-    /// `If-None-Match`.
     pub if_none_match: Option<EtagCondition>,
     /// `If-Modified-Since`, in seconds since 1970.
     pub if_modified_since: Option<u64>,
@@ -39,8 +37,7 @@ pub struct ReadConditions {
 }
 
 impl ReadConditions {
-    /// Reads them from the headers of these names, [`READ_HEADERS`] or [`COPY_SOURCE_HEADERS`]. A date that is none is no condition, as
-    /// RFC 9110 says.
+    /// Parses [`READ_HEADERS`] or [`COPY_SOURCE_HEADERS`]. Invalid dates are ignored, as RFC 9110 requires.
     pub fn from_headers(headers: &HeaderMap, names: &[HeaderName; 4]) -> Self {
         let [if_match, if_none_match, if_modified_since, if_unmodified_since] = names;
         let date = |name: &HeaderName| {
@@ -56,7 +53,8 @@ impl ReadConditions {
         }
     }
 
-    /// Decides in the order of RFC 9110, section 13.2.2: a tag outweighs the date that goes with it.
+    /// Evaluates in the order of RFC 9110, section 13.2.2: an ETag condition takes precedence over the corresponding
+    /// date.
     pub fn evaluate(&self, etag: &Etag, modified: WallTime, now: WallTime) -> Result<(), GatewayError> {
         let seconds = modified.as_millis() / 1000;
         if let Some(wanted) = &self.if_match {
@@ -68,7 +66,7 @@ impl ReadConditions {
         }
         let known = match (&self.if_none_match, self.if_modified_since) {
             (Some(known), _) => matches(known, etag),
-            // A date that has not come yet is none: nobody can have seen the object then.
+            // A date in the future is invalid and is ignored.
             (None, Some(since)) => seconds <= since && since <= now.as_millis() / 1000,
             (None, None) => false,
         };
@@ -76,7 +74,7 @@ impl ReadConditions {
     }
 }
 
-/// `If-Range`: the part is only wanted of the version that the client has the rest of.
+/// Evaluates `If-Range`: the range applies only if the object still matches the client's copy.
 pub fn range_applies(headers: &HeaderMap, etag: &Etag, modified: WallTime) -> bool {
     let Some(condition) = headers.get(header::IF_RANGE) else { return true };
     let Ok(condition) = condition.to_str() else { return false };
@@ -86,14 +84,14 @@ pub fn range_applies(headers: &HeaderMap, etag: &Etag, modified: WallTime) -> bo
     }
 }
 
-/// Whether a weak tag counts. It says that two versions mean the same, not that their bytes are equal.
+/// The ETag comparison of RFC 9110. Weak ETags never match in a strong comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Comparison {
     Strong,
     Weak,
 }
 
-/// The condition that a header's lists of tags make, over all lines of it. Tags that cannot be ours are left out.
+/// Parses all occurrences of an ETag list header. ETags that Cairn cannot have produced are dropped.
 fn tags(headers: &HeaderMap, name: &HeaderName, comparison: Comparison) -> Option<EtagCondition> {
     let mut lines = headers.get_all(name).iter().peekable();
     lines.peek()?;
@@ -108,7 +106,7 @@ fn tags(headers: &HeaderMap, name: &HeaderName, comparison: Comparison) -> Optio
     Some(EtagCondition::OneOf(known))
 }
 
-/// The tags in one line: quoted, weak, or bare, as many clients send them.
+/// Parses one list of ETags, which may be quoted, weak or unquoted.
 fn list(line: &str, comparison: Comparison) -> Vec<Etag> {
     let mut known = Vec::new();
     let mut rest = line;
@@ -146,7 +144,7 @@ fn matches(condition: &EtagCondition, etag: &Etag) -> bool {
     }
 }
 
-/// A date in any of the forms that HTTP knows.
+/// Parses an HTTP date into Unix time.
 fn seconds_of_text(text: &str) -> Option<u64> {
     let time = httpdate::parse_http_date(text.trim()).ok()?;
     Some(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
@@ -157,7 +155,7 @@ fn seconds_of(time: &Timestamp) -> u64 {
     u64::try_from(time.unix_timestamp()).unwrap_or(0)
 }
 
-/// A tag of ours: 32 hexadecimal digits, and a number of parts behind some. Any other tag is nobody's.
+/// Parses a Cairn ETag: 32 hex digits with an optional `-N` part count.
 pub fn parse(tag: &str) -> Option<Etag> {
     let (digits, parts) = match tag.split_once('-') {
         Some((digits, parts)) => (digits, Some(parts.parse().ok()?)),
@@ -168,15 +166,15 @@ pub fn parse(tag: &str) -> Option<Etag> {
     Some(Etag { md5, parts })
 }
 
-/// What a condition of a write means to the state machine. A tag that cannot be ours matches no version.
-fn condition(sent: &Sent) -> EtagCondition {
+/// Translates a write condition. An ETag in a foreign format matches no version.
+fn condition(sent: &S3Condition) -> EtagCondition {
     match sent {
-        Sent::Any => EtagCondition::Any,
-        Sent::ETag(tag) => EtagCondition::OneOf(parse(tag.value()).into_iter().collect()),
+        S3Condition::Any => EtagCondition::Any,
+        S3Condition::ETag(tag) => EtagCondition::OneOf(parse(tag.value()).into_iter().collect()),
     }
 }
 /// The conditions of a PUT.
-pub fn for_put(if_match: Option<&Sent>, if_none_match: Option<&Sent>) -> S3Result<Conditions> {
+pub fn for_put(if_match: Option<&S3Condition>, if_none_match: Option<&S3Condition>) -> S3Result<Conditions> {
     Ok(Conditions {
         if_match: if_match.map(condition),
         if_none_match: if_none_match.map(condition),
@@ -185,16 +183,16 @@ pub fn for_put(if_match: Option<&Sent>, if_none_match: Option<&Sent>) -> S3Resul
 }
 
 /// The conditions of a DELETE.
-pub fn for_delete(if_match: Option<&Sent>, size: Option<i64>, modified: Option<&Timestamp>) -> S3Result<Conditions> {
+pub fn for_delete(if_match: Option<&S3Condition>, size: Option<i64>, modified: Option<&Timestamp>) -> S3Result<Conditions> {
     let size = size.map(u64::try_from).transpose();
-    let size = size.map_err(|_| s3_error!(InvalidArgument, "A negative size."))?;
+    let size = size.map_err(|_| s3_error!(InvalidArgument, "The size must not be negative."))?;
     let modified = modified.map(|time| WallTime(seconds_of(time) * 1000));
     Ok(Conditions { if_match: if_match.map(condition), if_none_match: None, size, modified })
 }
 
-/// The condition that a tag alone makes, as in the list of a DeleteObjects.
-pub fn from_etag(tag: &ETag) -> Sent {
-    Sent::ETag(tag.clone())
+/// Converts the ETag of a DeleteObjects entry into a condition.
+pub fn from_etag(tag: &ETag) -> S3Condition {
+    S3Condition::ETag(tag.clone())
 }
 
 #[cfg(test)]
@@ -236,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_are_judged_as_rfc_9110_says() {
+    fn read_conditions_follow_rfc_9110() {
         let quoted = format!("\"{TAG}\"");
         let (weak, listed) = (format!("W/{quoted}"), format!("\"x, y\" ,{quoted},\"z\""));
         type Case<'a> = (&'a [(&'a str, &'a dyn Display)], &'a str);
@@ -275,12 +273,12 @@ mod tests {
         for (sent, expected) in cases {
             let shown: Vec<_> = sent.iter().map(|(name, value)| format!("{name}: {value}")).collect();
             assert_eq!(verdict("", sent), *expected, "{shown:?}");
-            assert_eq!(verdict("x-amz-copy-source-", sent), *expected, "of a source: {shown:?}");
+            assert_eq!(verdict("x-amz-copy-source-", sent), *expected, "copy source: {shown:?}");
         }
     }
 
     #[test]
-    fn a_part_is_only_given_of_the_version_that_the_client_has() {
+    fn if_range_requires_exact_match() {
         let quoted = format!("\"{TAG}\"");
         for (sent, applies) in [
             (None, true),
@@ -296,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn only_our_tags_are_tags() {
+    fn foreign_etags_do_not_parse() {
         assert_eq!(parse(&format!("{TAG}-12")).unwrap().parts, Some(12));
         for foreign in ["", "abc", &TAG[1..], &format!("{TAG}-"), &format!("{TAG}-x"), &format!("{TAG}-99999999")] {
             assert_eq!(parse(foreign), None, "{foreign}");
@@ -305,9 +303,9 @@ mod tests {
 
     #[test]
     fn conditions_of_writes_are_translated() {
-        let foreign = Sent::ETag(ETag::Strong("foreign".into()));
+        let foreign = S3Condition::ETag(ETag::Strong("foreign".into()));
         assert_eq!(for_put(Some(&foreign), None).unwrap().if_match, Some(EtagCondition::OneOf(vec![])));
-        assert_eq!(for_put(None, Some(&Sent::Any)).unwrap().if_none_match, Some(EtagCondition::Any));
+        assert_eq!(for_put(None, Some(&S3Condition::Any)).unwrap().if_none_match, Some(EtagCondition::Any));
         assert_eq!(for_put(None, Some(&foreign)).unwrap().if_none_match, Some(EtagCondition::OneOf(vec![])));
         assert!(for_put(None, None).unwrap().is_empty());
         let date = Timestamp::parse(TimestampFormat::HttpDate, SAME).unwrap();

@@ -1,4 +1,4 @@
-//! PUT: an object, and what is answered.
+//! PutObject.
 
 use cairn_core::VersionId;
 use cairn_objects::encryption::WrappedDataKey;
@@ -21,7 +21,7 @@ use crate::s3::object::request_body::{self, UnknownLength};
 use crate::s3::object::response_headers::ResponseHeaders;
 use crate::s3::object::{lock, preconditions, storage_class};
 
-/// Stores an object, and empties the input for that. The headers of the answer.
+/// Stores an object and returns the response headers. Moves the body and attributes out of `input`.
 pub async fn put(
     context: &Context,
     mut authorized: AuthorizedWrite,
@@ -68,7 +68,7 @@ pub async fn put(
     said.text(header::X_AMZ_EXPIRATION, context.new_object_expiration(bucket, &named, version).await.as_deref())?;
     said.text(header::X_AMZ_VERSION_ID, (!null).then(|| version.to_string()).as_deref())?;
     if let Some(size) = size {
-        // AWS says it of some buckets only, and some clients count on it.
+        // AWS sends this only for some buckets, but some clients rely on it.
         said.0.insert(header::X_AMZ_OBJECT_SIZE, size.into());
     }
     said.encryption(&encrypted)?;
@@ -78,7 +78,7 @@ pub async fn put(
     Ok(said.0)
 }
 
-/// The version, and whether clients know it as `null`.
+/// Returns the new version, and whether it is the `null` version.
 fn version_of(outcome: Outcome) -> Result<(VersionId, bool), GatewayError> {
     match outcome {
         Outcome::Put { version, null, .. } => Ok((version, null)),

@@ -1,33 +1,33 @@
-//! Which bytes of an object a request means. Pure.
+//! Parses and resolves the `Range` header.
 
 use core::ops::Range;
 
 use http::{HeaderMap, header};
-use s3s::dto::Range as Sent;
+use s3s::dto::Range as S3Range;
 
 use crate::protocol::error::GatewayError;
 
-/// The one range that a request names. What is no range, and several of them, mean the whole object, as on AWS.
-pub fn from_headers(headers: &HeaderMap) -> Option<Sent> {
+/// As on AWS, a malformed header or multiple ranges select the whole object.
+pub fn from_headers(headers: &HeaderMap) -> Option<S3Range> {
     let mut values = headers.get_all(header::RANGE).iter();
     let (only, None) = (values.next()?, values.next()) else { return None };
-    Sent::parse(only.to_str().ok()?).ok()
+    S3Range::parse(only.to_str().ok()?).ok()
 }
 
-/// The bytes that a range names in an object of this size; all of them where none is named.
-pub fn resolve(sent: Option<&Sent>, size: u64) -> Result<Range<u64>, GatewayError> {
+/// Resolves a range against the object's size. `None` selects the whole object.
+pub fn resolve(sent: Option<&S3Range>, size: u64) -> Result<Range<u64>, GatewayError> {
     let Some(sent) = sent else { return Ok(0..size) };
     if size == 0 {
-        // Its last bytes are all of it, however many were asked for; a first one it has not.
+        // A suffix range of an empty object is satisfiable, but a range with a start offset is not.
         return match sent {
-            Sent::Suffix { length: 1.. } => Ok(0..0),
+            S3Range::Suffix { length: 1.. } => Ok(0..0),
             _ => Err(GatewayError::InvalidRange { size }),
         };
     }
     sent.check(size).map_err(|_| GatewayError::InvalidRange { size })
 }
 
-/// `Content-Range`, for an answer that holds a part.
+/// Formats `Content-Range`.
 pub fn content_range(range: &Range<u64>, size: u64) -> String {
     format!("bytes {}-{}/{size}", range.start, range.end - 1)
 }
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_mean_what_http_says() {
+    fn ranges_resolve_as_in_rfc_9110() {
         for (text, size, expected) in [
             ("bytes=0-0", 10, Some(0..1)),
             ("bytes=2-4", 10, Some(2..5)),
@@ -53,7 +53,7 @@ mod tests {
             ("bytes=-1", 0, Some(0..0)),
             ("bytes=-0", 0, None),
         ] {
-            let sent = Sent::parse(text).unwrap();
+            let sent = S3Range::parse(text).unwrap();
             assert_eq!(resolve(Some(&sent), size).ok(), expected, "{text} of {size}");
         }
         assert_eq!(resolve(None, 10).unwrap(), 0..10);
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_single_range_is_none() {
+    fn malformed_or_multiple_ranges_are_ignored() {
         for (values, expected) in [
             (&["bytes=2-4"][..], true),
             (&[], false),

@@ -5,7 +5,8 @@ use s3s::S3Request;
 
 use crate::s3::object::attributes::HasObjectHeaders;
 
-/// Headers that are kept as they are and given back. Their text may go beyond ASCII, as names of files do; s3s refuses that.
+/// Headers that are stored and returned verbatim. They may contain non-ASCII text such as file names, which s3s
+/// rejects.
 pub const CONTENT_HEADERS: [HeaderName; 6] = [
     header::CACHE_CONTROL,
     header::CONTENT_DISPOSITION,
@@ -15,12 +16,12 @@ pub const CONTENT_HEADERS: [HeaderName; 6] = [
     header::EXPIRES,
 ];
 
-/// Headers beyond ASCII, on their way around s3s to whoever keeps them or answers with them.
+/// Non-ASCII header values that bypass s3s.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NonAsciiHeaders(pub Vec<(HeaderName, String)>);
 
 impl NonAsciiHeaders {
-    /// Takes them out of the headers, if there are any.
+    /// Removes the non-ASCII content headers from `headers`, if there are any.
     pub fn take(headers: &mut HeaderMap) -> Option<Self> {
         let texts: Vec<_> =
             CONTENT_HEADERS.iter().filter_map(|name| Some((name.clone(), non_ascii_value(headers, name)?))).collect();
@@ -28,26 +29,25 @@ impl NonAsciiHeaders {
         (!texts.is_empty()).then_some(Self(texts))
     }
 
-    /// Says them where s3s would have said them.
+    /// Puts the values into the input fields that s3s would have filled.
     pub fn restore<T: HasObjectHeaders>(request: &mut S3Request<T>) {
         for (name, text) in request.extensions.remove::<Self>().map(|texts| texts.0).unwrap_or_default() {
-            if let Some(kept) = request.input.kept(name.as_str()) {
+            if let Some(kept) = request.input.content_header_mut(name.as_str()) {
                 *kept = Some(text);
             }
         }
     }
 
-    /// Each with its name.
     pub fn iter(&self) -> impl Iterator<Item = (HeaderName, String)> {
         self.0.iter().cloned()
     }
 }
 
-/// The headers of a read as they were sent, for whoever answers it.
+/// The headers of a read before normalization.
 #[derive(Debug, Clone)]
 pub struct OriginalHeaders(pub HeaderMap);
 
-/// The text of a header that comes once and goes beyond ASCII.
+/// The value of a header that occurs once and is UTF-8 but not ASCII.
 pub fn non_ascii_value(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
     let mut values = headers.get_all(name).iter();
     let (Some(only), None) = (values.next(), values.next()) else { return None };

@@ -10,10 +10,10 @@ use crate::http::body::BodyError;
 use crate::protocol::checksum_headers;
 use crate::protocol::error::GatewayError;
 
-/// Says of a request, among its extensions, that nobody knows the length of its body before its end.
+/// A request extension that marks a body whose length is not known in advance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UnknownLength {
-    /// How long it may become.
+    /// An upper bound on the length.
     pub bytes_max: u64,
 }
 
@@ -26,7 +26,7 @@ pub fn with_declared_length(
     extensions: &Extensions,
 ) -> Result<UploadBody, GatewayError> {
     let declared = declared.ok_or_else(|| s3_error!(MissingContentLength))?;
-    let length = u64::try_from(declared).map_err(|_| s3_error!(InvalidArgument, "A negative length."))?;
+    let length = u64::try_from(declared).map_err(|_| s3_error!(InvalidArgument, "The content length must not be negative."))?;
     // Takes precedence over errors in the checksum headers.
     if length > PUT_BYTES_MAX {
         return Err(BodyError::TooLarge.into());
@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_is_demanded_and_bounded() {
+    fn content_length_is_required_and_bounded() {
         let code = |fault| s3s::S3Error::from(fault).code().as_str().to_owned();
         assert_eq!(code(upload(None).unwrap_err()), "MissingContentLength");
         assert_eq!(code(upload(Some(5 << 30 | 1)).unwrap_err()), "EntityTooLarge");

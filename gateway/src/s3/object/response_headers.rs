@@ -1,4 +1,4 @@
-//! What is said of an object, as headers: the same for GET, HEAD and PUT, by way of s3s and past it.
+//! Builds the response headers that describe an object, for GET, HEAD and PUT.
 
 use cairn_objects::checksum;
 use cairn_objects::encryption::AES256;
@@ -11,25 +11,24 @@ use s3s::{S3Error, S3Result, header};
 use crate::protocol::names;
 use crate::s3::object::lock;
 
-/// What AWS says of an object whose type nobody said.
+/// AWS's default for objects stored without a content type.
 const CONTENT_TYPE_DEFAULT: HeaderValue = HeaderValue::from_static("binary/octet-stream");
 
-/// As many headers as most answers have in the end.
+/// Enough for most responses.
 const HEADERS_USUAL: usize = 12;
 
-/// The headers of an answer in the making.
 #[derive(Debug)]
 pub struct ResponseHeaders(pub HeaderMap);
 
 impl ResponseHeaders {
-    /// What is always said: the tag.
+    /// Starts with the ETag, which every response has.
     pub fn with_etag(etag: &Etag) -> S3Result<Self> {
         let mut said = Self(HeaderMap::with_capacity(HEADERS_USUAL));
         said.text(header::ETAG, Some(&["\"", &etag.to_string(), "\""].concat()))?;
         Ok(said)
     }
 
-    /// What is said of so many bytes of a version, whoever reads them.
+    /// The headers for a read of `length` bytes of a version.
     pub fn for_object(attributes: &Attributes, length: u64) -> S3Result<Self> {
         let (mut said, kept) = (Self::with_etag(&attributes.etag)?, &attributes.headers);
         said.0.insert(header::ACCEPT_RANGES, const { HeaderValue::from_static("bytes") });
@@ -53,27 +52,27 @@ impl ResponseHeaders {
         Ok(said)
     }
 
-    /// Says something, if there is anything, in the place of what was said under that name.
+    /// Sets or replaces a header, unless `text` is `None`.
     #[inline]
     pub fn text(&mut self, name: HeaderName, text: Option<&str>) -> S3Result<()> {
         text.map_or(Ok(()), |text| self.say(name, text))
     }
 
-    /// Apart, so that what is not said, which is most, costs no call.
+    /// Separate from [`Self::text`], so that the common `None` case costs no call.
     #[inline(never)]
     fn say(&mut self, name: HeaderName, text: &str) -> S3Result<()> {
         self.0.insert(name, HeaderValue::try_from(text).map_err(S3Error::internal_error)?);
         Ok(())
     }
 
-    /// Says a checksum. `composite`: the object's own is one of its parts' checksums, which is said of a part too.
+    /// Sets the checksum headers. `composite` describes the object's checksum, even in the response for a part.
     pub fn checksum(&mut self, checksum: &Checksum, composite: bool) -> S3Result<()> {
         let name = named("x-amz-checksum-", checksum::name_and_length(checksum.kind).0)?;
         self.text(name, Some(&names::checksum(checksum)))?;
         self.text(header::X_AMZ_CHECKSUM_TYPE, Some(names::checksum_type(composite)))
     }
 
-    /// Says how it is encrypted.
+    /// Sets the server-side encryption headers.
     pub fn encryption(&mut self, said: &cairn_objects::encryption::EncryptionStatus) -> S3Result<()> {
         self.text(header::X_AMZ_SERVER_SIDE_ENCRYPTION, said.method)?;
         self.text(header::X_AMZ_SERVER_SIDE_ENCRYPTION_AWS_KMS_KEY_ID, said.key.as_deref())?;
@@ -92,7 +91,7 @@ impl ResponseHeaders {
     }
 }
 
-/// A moment that a client chose, which may be in any year.
+/// Formats a client-supplied time, which may be in any year.
 pub fn format_timestamp(time: &Timestamp, format: TimestampFormat) -> S3Result<String> {
     let mut text = Vec::new();
     time.format(format, &mut text).map_err(S3Error::internal_error)?;

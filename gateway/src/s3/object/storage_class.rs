@@ -1,4 +1,4 @@
-//! Storage classes: the names under which clients ask for profiles.
+//! Maps S3 storage classes to storage profiles.
 
 use cairn_core::BucketId;
 use cairn_metadata::query;
@@ -15,10 +15,9 @@ use s3s::s3_error;
 use crate::protocol::error::GatewayError;
 use crate::s3::object::attributes::ObjectHeaders;
 
-/// Classes of AWS for bytes that cost less and are read at any moment. Clients name them out of habit. They promise nothing that
-/// STANDARD does not, so where there is no profile of that name they are written as if none was named. The name is kept with the
-/// object and given back: clients compare it with the one that they want. Those of archives are missing: whoever names one goes on
-/// to restore what was put.
+/// AWS classes with immediate access, which clients often send by default. They guarantee nothing beyond STANDARD, so
+/// they use the bucket's profile unless a profile has that name. The class is stored and returned, because clients
+/// compare it. Archive classes are not accepted, because their clients expect RestoreObject.
 const READ_AT_ONCE: &[&str] = &[
     StorageClass::REDUCED_REDUNDANCY,
     StorageClass::STANDARD_IA,
@@ -27,8 +26,8 @@ const READ_AT_ONCE: &[&str] = &[
     StorageClass::GLACIER_IR,
 ];
 
-/// The profile of what is put. A class that is not the name of this profile is kept among the headers, once all nodes know how: until
-/// then whoever names one out of habit is served without, and not turned away for as long as an upgrade lasts.
+/// Selects the profile of a new object. A class that differs from the profile's name is stored with the object, once
+/// the state machine version supports that. Until then it is dropped, so that requests keep working during an upgrade.
 pub fn choose<S: RowSource + ?Sized>(
     rows: &S,
     bucket: BucketId,
@@ -44,7 +43,7 @@ pub fn choose<S: RowSource + ?Sized>(
     Ok(profile)
 }
 
-/// The profile that a storage class means; without one, that of the bucket. Most requests name none.
+/// The profile for a storage class, or the bucket's default profile if there is none.
 fn profile<S: RowSource + ?Sized>(
     rows: &S,
     bucket: BucketId,
@@ -61,7 +60,7 @@ fn profile<S: RowSource + ?Sized>(
     }
 }
 
-/// What is put into a bucket without a storage class gets this profile.
+/// The bucket's default profile.
 fn of_bucket<S: RowSource + ?Sized>(rows: &S, bucket: BucketId) -> Result<ProfileId, RowError> {
     match BucketConfigRow::get(rows, &(bucket, ConfigKind::Profile))?.map(|row| row.config) {
         Some(BucketConfig::Profile(chosen)) => Ok(chosen.profile),
@@ -69,7 +68,7 @@ fn of_bucket<S: RowSource + ?Sized>(rows: &S, bucket: BucketId) -> Result<Profil
     }
 }
 
-/// What clients call a profile.
+/// The storage class name of a profile.
 fn name<S: RowSource + ?Sized>(rows: &S, profile: ProfileId) -> Result<String, RowError> {
     if profile == ProfileId::STANDARD {
         return Ok(StorageClass::STANDARD.to_owned());
@@ -78,7 +77,7 @@ fn name<S: RowSource + ?Sized>(rows: &S, profile: ProfileId) -> Result<String, R
     Ok(row.ok_or_else(|| RowError::missing::<ProfileRow>(&ProfileRow::key(&profile)))?.class)
 }
 
-/// The class of an object or upload: the one that its client named, or else its profile's.
+/// The class of an object or upload: the one that the client sent, or else that of its profile.
 pub fn display_name<S: RowSource + ?Sized>(
     rows: &S,
     profile: ProfileId,
@@ -87,7 +86,7 @@ pub fn display_name<S: RowSource + ?Sized>(
     headers.class.clone().map_or_else(|| name(rows, profile), Ok)
 }
 
-/// What a GET or HEAD says: nothing where it is STANDARD, as S3 does.
+/// The value of `x-amz-storage-class`, which S3 omits for STANDARD.
 pub fn header_value<S: RowSource + ?Sized>(
     rows: &S,
     profile: ProfileId,
@@ -106,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_class_means_the_profile_of_that_name() {
+    fn class_selects_profile_of_the_same_name() {
         let mut rows = MapRows::default();
         let cold = ProfileId(7);
         let row = ProfileRow { class: "COLD".into(), geometry: Geometry::standard_for(6) };
@@ -118,9 +117,9 @@ mod tests {
         let chosen = BucketConfig::Profile(BucketProfile { profile: cold, recoded: true, lowers: false });
         let row = BucketConfigRow { config: chosen };
         rows.0.insert(BucketConfigRow::key(&(bucket, ConfigKind::Profile)), row.encode());
-        assert_eq!(profile(&rows, bucket, None).unwrap(), cold, "the bucket's");
+        assert_eq!(profile(&rows, bucket, None).unwrap(), cold, "the bucket's default");
         assert_eq!(profile(&rows, bucket, Some(&class("STANDARD"))).unwrap(), ProfileId::STANDARD);
-        assert_eq!(profile(&rows, bucket, Some(&class("STANDARD_IA"))).unwrap(), cold, "as if none was named");
+        assert_eq!(profile(&rows, bucket, Some(&class("STANDARD_IA"))).unwrap(), cold, "falls back to the bucket's default");
         assert_eq!(profile(&rows, BucketId(2), Some(&class("STANDARD_IA"))).unwrap(), ProfileId::STANDARD);
         let error = s3s::S3Error::from(profile(&rows, bucket, Some(&class("GLACIER"))).unwrap_err());
         assert_eq!(error.code().as_str(), "InvalidStorageClass");
@@ -138,9 +137,9 @@ mod tests {
             rows.0.insert(ClusterRow::key(&()), cluster.encode());
             let mut described = ObjectHeaders { class: Some(class(named)), ..ObjectHeaders::default() };
             let chosen = choose(&rows, bucket, &mut described).unwrap();
-            assert_eq!(described.headers.class.as_deref(), kept, "{named}, entries of version {function}");
+            assert_eq!(described.headers.class.as_deref(), kept, "{named}, state machine version {function}");
             assert_eq!(display_name(&rows, chosen, &described.headers).unwrap(), seen);
         }
-        assert!(name(&rows, ProfileId(8)).is_err(), "a profile that an object has is there");
+        assert!(name(&rows, ProfileId(8)).is_err(), "a missing profile is an error");
     }
 }

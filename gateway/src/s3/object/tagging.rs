@@ -1,4 +1,4 @@
-//! Tags of a version: said, changed and taken away without touching its bytes.
+//! GetObjectTagging, PutObjectTagging and DeleteObjectTagging.
 
 use cairn_core::VersionId;
 use cairn_state_machine::Outcome;
@@ -10,14 +10,12 @@ use crate::authz::decision::Decision;
 use crate::protocol::error::{GatewayError, unexpected};
 use crate::protocol::tags::{self, OBJECT_TAGS_MAX, Tags};
 
-/// Says which tags a version has.
 pub fn get(decision: &Decision) -> Result<GetObjectTaggingOutput, GatewayError> {
     let found = decision.object()?;
     let tag_set = tags::to_tag_set(found.attributes.tags.unwrap_or_default());
     Ok(GetObjectTaggingOutput { tag_set, version_id: found.version_id })
 }
 
-/// Gives a version these tags and no others.
 pub async fn put(
     authorized: AuthorizedWrite,
     input: PutObjectTaggingInput,
@@ -27,7 +25,6 @@ pub async fn put(
     Ok(PutObjectTaggingOutput { version_id })
 }
 
-/// Takes all tags of a version away.
 pub async fn delete(authorized: AuthorizedWrite) -> Result<DeleteObjectTaggingOutput, GatewayError> {
     let version_id = set(authorized, Tags::new()).await?;
     Ok(DeleteObjectTaggingOutput { version_id })
@@ -38,9 +35,9 @@ async fn set(mut authorized: AuthorizedWrite, tags: Tags) -> Result<Option<Strin
     let (bucket, key, version) = (target.bucket, target.key()?, target.version()?);
     let operation = Operation::SetObjectTags { bucket, key, version, tags: (!tags.is_empty()).then_some(tags) };
     match authorized.commit(|_| Ok(operation.clone())).await? {
-        // A bucket that never kept versions does not speak of them.
+        // The null version's id is returned only if the request named it.
         Outcome::Amended { version, null: false } => Ok(Some(VersionId::to_string(&version))),
         Outcome::Amended { null: true, .. } => Ok(target.version_id().map(str::to_owned)),
-        other => Err(unexpected("tags of an object", &other)),
+        other => Err(unexpected("SetObjectTags", &other)),
     }
 }

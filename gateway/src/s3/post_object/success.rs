@@ -1,4 +1,4 @@
-//! What a browser is told whose form was taken: as the form asks, an empty answer, a document, or another page.
+//! The response to a successful POST Object: empty, an XML document or a redirect, as the form specifies.
 
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG, LOCATION};
 use http::{HeaderValue, StatusCode, Uri};
@@ -8,18 +8,15 @@ use crate::http::url_encoding;
 use crate::protocol::form::Form;
 use crate::protocol::{error_document, names};
 
-/// What was made.
 #[derive(Debug, Clone, Copy)]
 pub struct CreatedObject<'a> {
-    /// In which bucket.
     pub bucket: &'a str,
-    /// Under which key.
     pub key: &'a str,
-    /// Where it is found.
+    /// The object's URL.
     pub location: &'a str,
 }
 
-/// The answer to the form, made from that to the PUT: whose tag, version and checksum it keeps.
+/// Converts the response of the PUT, keeping its ETag, version id and checksum headers.
 pub fn respond(mut done: HttpResponse, form: &Form, made: &CreatedObject<'_>) -> HttpResponse {
     let etag = done.headers().get(ETAG).and_then(|etag| etag.to_str().ok()).unwrap_or_default().to_owned();
     *done.body_mut() = Body::empty();
@@ -40,13 +37,13 @@ pub fn respond(mut done: HttpResponse, form: &Form, made: &CreatedObject<'_>) ->
             done.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
             StatusCode::CREATED
         }
-        // Whatever else was asked for is passed over, as S3 does.
+        // Other values are ignored, as in S3.
         _ => StatusCode::NO_CONTENT,
     };
     done
 }
 
-/// The page that the form asks to go on with. What is no address is passed over.
+/// The redirect target that the form specifies. An invalid URL is ignored.
 fn redirect(form: &Form, made: &CreatedObject<'_>, etag: &str) -> Option<HeaderValue> {
     let page = form.field("success_action_redirect").or_else(|| form.field("redirect"))?;
     let uri: Uri = page.parse().ok()?;
@@ -80,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn the_form_chooses_its_answer() {
+    fn form_fields_select_the_response() {
         for (status, expected) in [(None, 204), (Some("200"), 200), (Some("404"), 204), (Some("201"), 201)] {
             let fields: Vec<_> = status.iter().map(|status| ("success_action_status", *status)).collect();
             let answer = answered(&fields);

@@ -12,30 +12,27 @@ use subtle::ConstantTimeEq;
 
 use crate::http::headers::text;
 
-/// The header that names the method.
 pub const METHOD_HEADER: &str = "x-amz-server-side-encryption";
 
-/// The header that names a master key.
 pub const KEY_ID_HEADER: &str = "x-amz-server-side-encryption-aws-kms-key-id";
 
-/// The headers of a customer's key: its algorithm, the key, its MD5.
+/// The SSE-C headers: algorithm, key and key MD5.
 pub const CUSTOMER_KEY_HEADERS: [&str; 3] = [
     "x-amz-server-side-encryption-customer-algorithm",
     "x-amz-server-side-encryption-customer-key",
     "x-amz-server-side-encryption-customer-key-md5",
 ];
 
-/// The same of the source of a copy.
+/// The SSE-C headers for the source of a copy.
 pub const COPY_SOURCE_KEY_HEADERS: [&str; 3] = [
     "x-amz-copy-source-server-side-encryption-customer-algorithm",
     "x-amz-copy-source-server-side-encryption-customer-key",
     "x-amz-copy-source-server-side-encryption-customer-key-md5",
 ];
 
-/// The method that encrypts twice.
+/// Dual-layer encryption (DSSE-KMS).
 const KMS_TWICE: &str = "aws:kms:dsse";
 
-/// What is missing of a customer's key.
 fn must_provide(what: &str) -> S3Error {
     s3_error!(
         InvalidArgument,
@@ -43,17 +40,17 @@ fn must_provide(what: &str) -> S3Error {
     )
 }
 
-/// Whether a request about an upload repeats what was said when that began, if it says anything of it. AWS refuses that; other servers
-/// pass over it, so there are clients that do it.
+/// Checks that encryption headers on a part or completion match those of the upload. AWS rejects such headers, but
+/// other servers ignore them, so some clients send them.
 pub fn validate_repeated(headers: &HeaderMap, kept: Option<&Encryption>) -> S3Result<()> {
     let (method, key) = (text(headers, METHOD_HEADER), text(headers, KEY_ID_HEADER).map(master_key_name));
     let said = EncryptionStatus::new(kept, None);
     let same = method.is_none_or(|method| said.method == Some(method))
         && key.is_none_or(|key| said.key.as_deref() == Some(key));
-    if same { Ok(()) } else { Err(s3_error!(InvalidArgument, "An upload is encrypted as was said when it began.")) }
+    if same { Ok(()) } else { Err(s3_error!(InvalidArgument, "The encryption headers do not match those of the multipart upload.")) }
 }
 
-/// The key that a request sends in these headers, if it sends one.
+/// Parses and verifies the SSE-C key in the given headers, if there is one.
 pub fn customer_key(headers: &HeaderMap, names: &[&str; 3]) -> S3Result<Option<CustomerKey>> {
     let [algorithm, key, md5] = names.map(|name| text(headers, name));
     if algorithm.or(key).or(md5).is_none() {
@@ -85,7 +82,7 @@ pub fn customer_key(headers: &HeaderMap, names: &[&str; 3]) -> S3Result<Option<C
     Ok(Some(CustomerKey { wrapping: WrappingKey::from_customer_key(&key), md5 }))
 }
 
-/// What the request asks for that makes something new; nothing where it leaves that to the bucket.
+/// The encryption mode that a write requests, or `None` for the bucket's default.
 pub fn encryption_mode(headers: &HeaderMap) -> S3Result<Option<EncryptionMode>> {
     let (method, key) = (text(headers, METHOD_HEADER), text(headers, KEY_ID_HEADER));
     if method.is_some() && CUSTOMER_KEY_HEADERS.iter().any(|name| headers.contains_key(*name)) {
@@ -133,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_customers_key_comes_with_its_algorithm_and_its_md5() {
+    fn customer_key_requires_algorithm_and_md5() {
         for names in [CUSTOMER_KEY_HEADERS, COPY_SOURCE_KEY_HEADERS] {
             let [algorithm, key, md5] = names;
             let sent = [(algorithm, AES256), (key, KEY), (md5, MD5)];
@@ -155,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upload_hears_the_same_again_or_nothing() {
+    fn repeated_encryption_headers_must_match_upload() {
         let kept = |holder| Encryption { holder, master: Some("mine".into()), sealed: vec![1].into() };
         let (server, named) = (kept(KeyHolder::Server), kept(KeyHolder::Named));
         for (sent, kept, same) in [
@@ -172,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_ask_for_one_way_or_none() {
+    fn at_most_one_encryption_mode_is_allowed() {
         let [algorithm, key, md5] = CUSTOMER_KEY_HEADERS;
         let wish = |sent: &[(&'static str, &'static str)]| encryption_mode(&headers(sent));
         assert!(wish(&[]).unwrap().is_none());

@@ -8,31 +8,30 @@ use s3s::dto::{
 
 use crate::s3::sse::request::CUSTOMER_KEY_HEADERS;
 
-/// An answer that says it. s3s names the fields of each alike, and shares no type between them.
+/// An s3s output with encryption fields. These types have the same field names but share no trait.
 pub trait SetEncryption {
-    /// Says it.
-    fn set_encryption(&mut self, said: EncryptionStatus);
+    fn set_encryption(&mut self, status: EncryptionStatus);
 }
 
-macro_rules! says {
+macro_rules! impl_set_encryption {
     ($($output:ty),*) => { $(
         impl SetEncryption for $output {
-            fn set_encryption(&mut self, said: EncryptionStatus) {
-                self.server_side_encryption = said.method.map(ServerSideEncryption::from_static);
-                self.ssekms_key_id = said.key;
-                self.sse_customer_algorithm = said.customer.is_some().then(|| AES256.to_owned());
-                self.sse_customer_key_md5 = said.customer;
+            fn set_encryption(&mut self, status: EncryptionStatus) {
+                self.server_side_encryption = status.method.map(ServerSideEncryption::from_static);
+                self.ssekms_key_id = status.key;
+                self.sse_customer_algorithm = status.customer.is_some().then(|| AES256.to_owned());
+                self.sse_customer_key_md5 = status.customer;
             }
         }
     )* };
 }
 
-says!(CopyObjectOutput, CreateMultipartUploadOutput, UploadPartOutput, UploadPartCopyOutput);
+impl_set_encryption!(CopyObjectOutput, CreateMultipartUploadOutput, UploadPartOutput, UploadPartCopyOutput);
 
-/// The same of a customer's key as headers, for the one answer in which s3s has no field for it.
+/// The SSE-C response headers, for CompleteMultipartUpload, whose s3s output lacks the fields.
 pub fn customer_key_headers(key: &CustomerKey) -> HeaderMap {
     let [algorithm, _, md5] = CUSTOMER_KEY_HEADERS;
-    let shown = HeaderValue::try_from(&key.md5).expect("BASE64 is a header's value");
+    let shown = HeaderValue::try_from(&key.md5).expect("base64 is a valid header value");
     let headers = [(algorithm, HeaderValue::from_static(AES256)), (md5, shown)];
     headers.into_iter().map(|(name, value)| (HeaderName::from_static(name), value)).collect()
 }

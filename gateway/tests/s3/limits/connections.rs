@@ -14,7 +14,7 @@ fn few_connections() -> GatewayConfig {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_newcomer_is_admitted_when_many_addresses_hold_every_connection() {
+async fn new_client_is_admitted_when_many_addresses_hold_all_connections() {
     let server = start(few_connections()).await;
     let head = hostile::head(server.http.ask("PUT", "/open/k").anonymous(), 1000);
     let mut held = Vec::new();
@@ -22,7 +22,7 @@ async fn a_newcomer_is_admitted_when_many_addresses_hold_every_connection() {
         held.push(hostile::send(&server, source, &head).await);
     }
     let newcomer = Http::new(server.address);
-    within("the newcomer is served", newcomer.get("/open/small")).await.ok();
+    within("the new client is served", newcomer.get("/open/small")).await.ok();
     assert!(metric(&server, "evictions_total{resource=\"connection\"}") >= 3 * LIMIT as u64);
 }
 

@@ -36,7 +36,7 @@ async fn views_pass(server: &Server, index: LogIndex) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stalled_download_moves_to_a_fresh_view() {
+async fn stalled_download_moves_to_fresh_view() {
     let (server, bodies) = stalled_downloads().await;
     server.metadata.be_short_of_room(true);
     server.http.put("/honest/k", bytes_of(2, 1 << 20)).await.ok();
@@ -48,7 +48,7 @@ async fn a_stalled_download_moves_to_a_fresh_view() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_download_of_a_deleted_object_is_ended_when_drives_are_short_of_room() {
+async fn download_of_deleted_object_is_aborted_when_space_is_low() {
     let (server, bodies) = stalled_downloads().await;
     server.http.delete("/open/long").await.ok();
     server.http.delete("/open/large").await.ok();

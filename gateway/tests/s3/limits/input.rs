@@ -4,7 +4,7 @@ use super::{costly_policy, hostile, metric};
 use crate::support::{Server, md5};
 
 #[tokio::test]
-async fn a_policy_that_exceeds_its_step_budget_denies() {
+async fn policy_exceeding_step_budget_denies() {
     let server = Server::start().await;
     let costly = costly_policy(&server).await;
     let get = |referer| server.http.ask("GET", "/costly/k").header("referer", referer).anonymous().send();
@@ -13,7 +13,7 @@ async fn a_policy_that_exceeds_its_step_budget_denies() {
 }
 
 #[tokio::test]
-async fn a_preflight_that_exceeds_its_step_budget_is_refused() {
+async fn preflight_exceeding_step_budget_is_rejected() {
     let server = Server::start().await;
     server.http.put("/bucket", "").await.ok();
     let headers: String = (0..1000).map(|number| format!("<AllowedHeader>h{number}</AllowedHeader>")).collect();
@@ -32,7 +32,7 @@ async fn a_preflight_that_exceeds_its_step_budget_is_refused() {
 }
 
 #[tokio::test]
-async fn a_request_target_without_a_path_is_refused() {
+async fn request_target_without_path_is_rejected() {
     let server = Server::start().await;
     for line in ["GET example.com:80", "CONNECT example.com:80", "GET *"] {
         let request = format!("{line} HTTP/1.1\r\nhost: x\r\nrange: x\r\nconnection: close\r\n\r\n");
@@ -43,7 +43,7 @@ async fn a_request_target_without_a_path_is_refused() {
 }
 
 #[tokio::test]
-async fn lifecycle_rules_beyond_the_calendar_are_refused() {
+async fn out_of_range_lifecycle_dates_are_rejected() {
     let server = Server::start().await;
     server.http.put("/bucket", "").await.ok();
     let put = |action: &str| {
@@ -65,7 +65,7 @@ async fn lifecycle_rules_beyond_the_calendar_are_refused() {
 }
 
 #[tokio::test]
-async fn a_retention_beyond_the_calendar_is_refused() {
+async fn out_of_range_retention_date_is_rejected() {
     let server = Server::start().await;
     server.http.ask("PUT", "/bucket").header("x-amz-bucket-object-lock-enabled", "true").send().await.ok();
     let put = |until| {
@@ -82,7 +82,7 @@ async fn a_retention_beyond_the_calendar_is_refused() {
 }
 
 #[tokio::test]
-async fn a_panic_in_a_handler_is_a_500_and_is_counted() {
+async fn handler_panic_returns_500_and_is_counted() {
     let server = Server::start().await;
     server.http.get("/.cairn/v1/panic").await.refused(500, "InternalError");
     assert_eq!(metric(&server, "handler_panics_total"), 1);

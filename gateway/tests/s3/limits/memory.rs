@@ -24,7 +24,7 @@ async fn bodies_that_have_not_arrived_reserve_no_memory() {
     until("all requests have arrived", || requests_seen(&server) >= before + held.len() as u64).await;
     user.put("/open/mine", vec![7; 1 << 20]).await.ok();
     server.http.put("/honest/k", vec![7; 1 << 20]).await.ok();
-    assert_eq!(metric(&server, "requests_under_way"), held.len() as u64, "none of them was refused for lack of memory");
+    assert_eq!(metric(&server, "requests_in_flight"), held.len() as u64, "no request was rejected for lack of memory");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -60,12 +60,12 @@ async fn stalled_uploads_do_not_block_the_same_key_at_another_address() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_waits_for_its_own_memory_is_not_evicted() {
+async fn client_waiting_for_its_own_memory_is_not_evicted() {
     let server = start(GatewayConfig { memory_timeout: Duration::from_secs(4), ..small_budget() }).await;
     let user = user(&server);
     let mut connection = Http2::over(hostile::connect(&server, 0).await, 65_535).await.unwrap();
     let requests: Vec<_> = (0..40).map(|_| connection.send(user.ask("GET", "/open/large"))).collect();
-    let responses = within("all are answered", futures::future::try_join_all(requests)).await.unwrap();
+    let responses = within("all responses arrive", futures::future::try_join_all(requests)).await.unwrap();
     let (served, refused): (Vec<_>, Vec<_>) = responses.into_iter().partition(|response| response.status() == 200);
     assert!(!refused.is_empty(), "the budget was not exhausted");
     assert_eq!(metric(&server, "evictions_total"), 0);
@@ -88,9 +88,9 @@ async fn stalled_listings_are_bounded_and_do_not_block_other_clients() {
     let _streams: Vec<_> = (0..60).map(|_| connection.send(user.ask("GET", "/open?prefix=k"))).collect();
     until("the share is used up", || metric(&server, "reserved_bytes") > (24 << 20) - 600_000).await;
     assert!(metric(&server, "requests_total") < answered + 60);
-    // Another key has room at once. The same key at another address waits for an eviction and is executed again.
+    // Another key gets memory at once. The same key at another address waits for an eviction and is executed again.
     for http in [&server.http, &user] {
-        assert_eq!(within("a listing is answered", http.get("/open?prefix=k")).await.ok().all("Key").len(), KEYS);
+        assert_eq!(within("a listing completes", http.get("/open?prefix=k")).await.ok().all("Key").len(), KEYS);
     }
     assert!(metric(&server, "evictions_total{resource=\"memory\"}") > 0);
 }

@@ -80,7 +80,7 @@ async fn hold<T>(_held: T) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_well_behaved_client_sees_no_error_among_thousands_of_hostile_connections() {
+async fn well_behaved_client_succeeds_among_thousands_of_hostile_connections() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     if maximum.is_some_and(|maximum| maximum < DESCRIPTORS) {
         eprintln!("SKIPPED: this test needs a hard limit of at least {DESCRIPTORS} open files");
@@ -96,12 +96,12 @@ async fn a_well_behaved_client_sees_no_error_among_thousands_of_hostile_connecti
     for number in 0..4000 {
         attack(&server, &user, &referer, number, &mut attackers).await;
     }
-    // The 400 uploads that wait for memory are closed when they are refused.
+    // The 400 uploads that wait for memory are closed when they are rejected.
     until("the connections are accepted", || metric(&server, "connections ") >= 3600).await;
     attackers.start_expensive();
     well_behaved(&Http::new(server.address), "honest").await;
 
-    // Beyond the connection limit. A request that was refused for memory may have freed its connection.
+    // Exceed the connection limit. A request that was rejected for lack of memory may have freed its connection.
     let mut number = 4000;
     while metric(&server, "evictions_total{resource=\"connection\"}") < 500 {
         assert!(number < 7000, "the connection limit evicts nothing");

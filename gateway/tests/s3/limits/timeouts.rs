@@ -54,7 +54,7 @@ async fn every_kind_of_request_body_has_a_minimum_rate() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_steady_upload_may_take_longer_than_the_timeout() {
+async fn steady_upload_may_outlast_timeout() {
     let server = start(short_transfers()).await;
     let mut stream = hostile::send(&server, 0, &hostile::head(server.http.ask("PUT", "/open/k"), 40 * 4096)).await;
     for _ in 0..40 {
@@ -67,7 +67,7 @@ async fn a_steady_upload_may_take_longer_than_the_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_response_that_is_not_read_is_ended() {
+async fn unread_response_times_out() {
     let server = start(short_transfers()).await;
     let mut http1 = hostile::send(&server, 0, &hostile::head(server.http.ask("GET", "/open/large"), 0)).await;
     let mut closed_window = Http2::over(hostile::connect(&server, 0).await, 0).await.unwrap();

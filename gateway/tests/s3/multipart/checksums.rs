@@ -1,4 +1,4 @@
-//! Checksums of parts and of what they become.
+//! Checksums of parts and of multipart objects.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -33,14 +33,14 @@ async fn begin(server: &crate::support::Server, key: &str, headers: &[(&str, &st
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_composite_checksum_is_over_those_of_the_parts() {
+async fn composite_checksum_covers_part_checksums() {
     let server = server().await;
     let upload = begin(&server, "k", &[("x-amz-checksum-algorithm", "SHA256")]).await;
     let bodies = [bytes_of(1, PART), bytes_of(2, 1000)];
     let mut parts = Vec::new();
     for (body, number) in bodies.iter().zip(1u16..) {
         let answer = upload.ask("PUT", &format!("partNumber={number}")).body(body.clone());
-        // The second comes without, and is computed.
+        // The second part declares no checksum, so the server computes it.
         let answer = if number == 1 { answer.header("x-amz-checksum-sha256", &sha256(body)) } else { answer };
         let answer = answer.send().await.ok();
         assert_eq!(answer.header("x-amz-checksum-sha256"), sha256(body));
@@ -85,7 +85,7 @@ async fn a_composite_checksum_is_over_those_of_the_parts() {
         let said = (part.header("x-amz-checksum-sha256"), part.header("x-amz-checksum-type"));
         assert_eq!(said, (&*sha256(body), "COMPOSITE"));
     }
-    // A copy keeps it, unless it is asked for one: then it is that of the bytes.
+    // A copy keeps the composite checksum, unless it requests an algorithm, which yields a full object checksum.
     let copy = |key: &str| server.http.ask("PUT", key).header("x-amz-copy-source", "/bucket/k");
     assert_eq!(copy("/bucket/kept").send().await.ok().xml("ChecksumSHA256"), Some(composite));
     let asked = copy("/bucket/asked").header("x-amz-checksum-algorithm", "SHA256").send().await.ok();
@@ -96,7 +96,7 @@ async fn a_composite_checksum_is_over_those_of_the_parts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_checksum_is_that_of_the_whole() {
+async fn full_object_checksum_covers_all_bytes() {
     let server = server().await;
     let bodies = [bytes_of(1, PART), bytes_of(2, PART + 1), bytes_of(3, 1)];
     let whole = bodies.concat();
@@ -121,7 +121,7 @@ async fn a_full_checksum_is_that_of_the_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_checksum_may_come_behind_a_part() {
+async fn part_checksum_can_be_trailer() {
     let server = server().await;
     let upload = begin(&server, "k", &[("x-amz-checksum-algorithm", "CRC32")]).await;
     let body = bytes_of(1, 300_000);
@@ -144,7 +144,7 @@ async fn a_checksum_may_come_behind_a_part() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn kinds_and_types_that_do_not_go_together_are_refused() {
+async fn incompatible_algorithm_and_type_are_rejected() {
     let server = server().await;
     for headers in [
         &[("x-amz-checksum-algorithm", "SHA1"), ("x-amz-checksum-type", "FULL_OBJECT")][..],

@@ -1,4 +1,4 @@
-//! Completions that are right, wrong, conditional and long.
+//! CompleteMultipartUpload: validation, conditions, many parts and versioning.
 
 use cairn_erasure::testing::bytes_of;
 use cairn_state_machine::Table;
@@ -6,7 +6,7 @@ use cairn_state_machine::Table;
 use super::{PART, Upload, range, same, server, tag};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_does_not_fit_the_parts_is_refused() {
+async fn invalid_part_lists_are_rejected() {
     let server = server().await;
     let http = &server.http;
     let upload = Upload::begin(http, "/bucket/k").await;
@@ -41,7 +41,7 @@ async fn what_does_not_fit_the_parts_is_refused() {
     sized("-5").send().await.refused(400, "InvalidRequest");
     http.get("/bucket/k").await.refused(404, "NoSuchKey");
     server.check();
-    // Some of the parts, tags without quotes.
+    // A subset of the parts, with unquoted ETags.
     let bare: Vec<_> = right.iter().map(|(number, tag)| (*number, tag.replace('"', ""))).collect();
     upload.completing(&bare).header("x-amz-mp-object-size", &(PART + 5).to_string()).send().await.ok();
     same(&http.get("/bucket/k").await, &[&bytes_of(1, PART)[..], b"small"].concat());
@@ -56,7 +56,7 @@ async fn what_does_not_fit_the_parts_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn conditions_are_judged_when_the_version_is_made() {
+async fn conditions_are_evaluated_at_completion() {
     let server = server().await;
     let http = &server.http;
     let old = http.put("/bucket/k", "old").await.ok().header("etag").to_owned();
@@ -67,13 +67,13 @@ async fn conditions_are_judged_when_the_version_is_made() {
     with("if-none-match", "*").send().await.refused(412, "PreconditionFailed");
     with("if-match", &tag(b"other")).send().await.refused(412, "PreconditionFailed");
     same(&http.get("/bucket/k").await, b"old");
-    assert_eq!(upload.list("").await.ok().all("PartNumber"), ["1"], "the upload is as it was");
+    assert_eq!(upload.list("").await.ok().all("PartNumber"), ["1"], "the upload is unchanged");
     http.delete("/bucket/k").await.ok();
     with("if-match", &old).send().await.refused(404, "NoSuchKey");
     http.put("/bucket/k", "old").await.ok();
     with("if-match", &old).send().await.ok();
     same(&http.get("/bucket/k").await, b"new");
-    // The attempts that came to nothing left nothing that waits for them.
+    // The failed attempts abandoned their manifests.
     let given_up = async {
         while server.count(Table::Retirement) < 3 {
             tokio::task::yield_now().await;
@@ -83,9 +83,9 @@ async fn conditions_are_judged_when_the_version_is_made() {
     server.check();
 }
 
-/// Parts by the hundreds take several pages and several entries of the log.
+/// This many parts need several manifest pages and log entries.
 #[tokio::test(flavor = "multi_thread")]
-async fn hundreds_of_parts_are_one_object() {
+async fn upload_with_hundreds_of_parts_completes() {
     const PARTS: u16 = 600;
     let server = server().await;
     let http = &server.http;
@@ -96,7 +96,7 @@ async fn hundreds_of_parts_are_one_object() {
     let upload = Upload::begin(http, "/bucket/k").await;
     let which = |number: u16| usize::from(number.is_multiple_of(3));
     let mut parts = Vec::new();
-    // Numbers with gaps, so that a page of numbers and a page of parts are not the same.
+    // Sparse numbers, so that part numbers and positions differ.
     for number in (1..=PARTS).map(|number| 7 * number) {
         let name = ["one", "two"][which(number)];
         let copied = upload.copy(number, &format!("/bucket/{name}"), None).await.ok();
@@ -120,7 +120,7 @@ async fn hundreds_of_parts_are_one_object() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn versions_are_kept_and_named() {
+async fn completion_returns_stable_version_id() {
     let server = server().await;
     let http = &server.http;
     let enabled = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";

@@ -1,4 +1,4 @@
-//! Parts of bytes that other objects have.
+//! UploadPartCopy.
 
 use base64::Engine as _;
 use cairn_erasure::testing::bytes_of;
@@ -7,10 +7,10 @@ use cairn_state_machine::Table;
 use super::{PART, Upload, range, same, server, server_of_short_extents, tag};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ranges_of_anything_become_parts() {
+async fn any_source_range_becomes_part() {
     let server = server_of_short_extents().await;
     let http = &server.http;
-    // A source of parts with manifests, extents in rows and a packed one.
+    // The source has a part with a manifest, one with a few extents, and a packed one.
     let bodies = [bytes_of(1, 40 << 20), bytes_of(2, PART + 77), bytes_of(3, 5000)];
     let source = Upload::begin(http, "/bucket/source").await;
     for (body, number) in bodies.iter().zip(1..) {
@@ -22,10 +22,10 @@ async fn ranges_of_anything_become_parts() {
     let upload = Upload::begin(http, "/bucket/k").await;
     let (border, end) = (40 << 20, whole.len());
     let ranges = [
-        (0, end),                      // all of it: over a row, in pages
-        (3 << 20, (3 << 20) + PART),   // within one part, beginning between extents
-        (123, 123 + 9 * (1 << 20)),    // more extents than a row names
-        (border - 100, border + PART), // over a border of parts
+        (0, end),                      // everything: needs manifest pages
+        (3 << 20, (3 << 20) + PART),   // within one part, on an extent boundary
+        (123, 123 + 9 * (1 << 20)),    // more extents than fit in a row
+        (border - 100, border + PART), // across a part boundary
         (border + PART + 70, end),     // the end
         (7, 8),                        // one byte
     ];
@@ -39,10 +39,10 @@ async fn ranges_of_anything_become_parts() {
             expected.extend_from_slice(&whole[from..to]);
         }
     }
-    assert_eq!(server.count(Table::Stripe), chunks, "no byte has moved");
+    assert_eq!(server.count(Table::Stripe), chunks, "no data was written");
     server.check();
     upload.complete(&parts).await.ok();
-    // The source may go: the bytes are counted.
+    // The extents are reference counted, so the source can be deleted.
     http.delete("/bucket/source").await.ok();
     same(&http.get("/bucket/k").await, &expected);
     let at = end + PART - 1;
@@ -50,7 +50,7 @@ async fn ranges_of_anything_become_parts() {
     server.check();
 }
 
-/// A range of more extents than one page names, whose source has them in the parts of parts.
+/// The range has more extents than one page holds, and its source consists of copied parts.
 #[tokio::test(flavor = "multi_thread")]
 async fn long_ranges_are_copied_in_pages() {
     let server = server_of_short_extents().await;
@@ -76,7 +76,7 @@ async fn long_ranges_are_copied_in_pages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_known_of_a_whole_object_is_known_of_its_copy() {
+async fn whole_object_part_copy_keeps_digests() {
     let server = server().await;
     let http = &server.http;
     let body = bytes_of(1, PART);
@@ -93,7 +93,7 @@ async fn what_is_known_of_a_whole_object_is_known_of_its_copy() {
     let crc = u32::try_from(crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32IsoHdlc, &body[..10])).unwrap();
     let crc = base64::engine::general_purpose::STANDARD.encode(crc.to_be_bytes());
     assert_eq!((part.xml("ETag"), part.xml("ChecksumCRC32")), (Some(tag(&body[..10])), Some(crc)));
-    // Onto the key that is being uploaded, too, and of nothing.
+    // The source may be empty, and may be the key that is being uploaded.
     http.put("/bucket/k", "").await.ok();
     let empty = upload.copy(4, "bucket/k", None).await.ok();
     assert_eq!(empty.xml("ETag"), Some(tag(b"")));
@@ -104,7 +104,7 @@ async fn what_is_known_of_a_whole_object_is_known_of_its_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn copied_parts_are_coded_as_their_upload_asks() {
+async fn copied_parts_use_storage_class_of_upload() {
     let server = server().await;
     let http = &server.http;
     server.add_class("MIRRORS", "1+2").await;
@@ -114,12 +114,12 @@ async fn copied_parts_are_coded_as_their_upload_asks() {
     let begin = http.ask("POST", "/bucket/k?uploads=").header("x-amz-storage-class", "MIRRORS");
     let upload = Upload::begun(http, "/bucket/k", begin).await;
     let standard = server.stripes_of("4+2");
-    // All of it, a range of it, so little that it stands in the metadata, and nothing.
+    // The whole object, a range, an inline range, and an empty object.
     let copied = upload.copy(1, "/bucket/source", None).await.ok();
     assert_eq!(copied.xml("ETag"), Some(tag(&body)));
     assert!(copied.xml("LastModified").is_some() && copied.xml("ChecksumCRC64NVME").is_some());
     let large = server.stripes_of("1+2");
-    assert!(large > 0, "its bytes lie as the upload asks");
+    assert!(large > 0, "the part uses the upload's geometry");
     let copied = upload.copy(2, "/bucket/source", Some((3, PART as u64 + 2))).await.ok();
     assert_eq!(copied.xml("ETag"), Some(tag(&body[3..PART + 3])));
     assert!(server.stripes_of("1+2") > large);
@@ -134,11 +134,11 @@ async fn copied_parts_are_coded_as_their_upload_asks() {
     same(&got, &whole);
     assert_eq!(got.header("x-amz-storage-class"), "MIRRORS");
 
-    // What lies so already is shared; what does not is written for an upload without a class as well.
+    // Extents that match the profile are shared. Others are rewritten, even for an upload without a class.
     let begin = http.ask("POST", "/bucket/same?uploads=").header("x-amz-storage-class", "MIRRORS");
     let stripes = server.count(Table::Stripe);
     Upload::begun(http, "/bucket/same", begin).await.copy(1, "/bucket/k", None).await.ok();
-    assert_eq!(server.count(Table::Stripe), stripes, "no byte has moved");
+    assert_eq!(server.count(Table::Stripe), stripes, "no data was written");
     let plain = Upload::begin(http, "/bucket/plain").await;
     assert_eq!(plain.copy(1, "/bucket/k", None).await.ok().xml("ETag"), Some(tag(&whole)));
     assert!(server.stripes_of("4+2") > standard);
@@ -146,7 +146,7 @@ async fn copied_parts_are_coded_as_their_upload_asks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn versions_and_conditions_of_sources() {
+async fn part_copy_honors_source_version_and_conditions() {
     let server = server().await;
     let http = &server.http;
     let enabled = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
@@ -180,7 +180,7 @@ async fn versions_and_conditions_of_sources() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sources_and_ranges_that_are_none_are_refused() {
+async fn invalid_sources_and_ranges_are_rejected() {
     let server = server().await;
     let http = &server.http;
     http.put("/bucket/source", "12345").await.ok();
@@ -195,8 +195,8 @@ async fn sources_and_ranges_that_are_none_are_refused() {
     for range in ["bytes=0-5", "bytes=0-21", "bytes=5-5", "bytes=99-100"] {
         with(range).send().await.refused(400, "InvalidArgument");
     }
-    upload.copy(1, "/bucket/nobody", None).await.refused(404, "NoSuchKey");
-    upload.copy(1, "/nobody/source", None).await.refused(404, "NoSuchBucket");
+    upload.copy(1, "/bucket/missing", None).await.refused(404, "NoSuchKey");
+    upload.copy(1, "/missing/source", None).await.refused(404, "NoSuchBucket");
     upload.copy(0, "/bucket/source", None).await.refused(400, "InvalidArgument");
     let aborted = Upload::begin(http, "/bucket/k").await;
     aborted.abort().await;

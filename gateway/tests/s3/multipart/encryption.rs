@@ -1,4 +1,4 @@
-//! Uploads whose parts are encrypted, all with the data key that was drawn when they began.
+//! Encrypted multipart uploads. All parts use the data key that was generated when the upload was created.
 
 use cairn_erasure::testing::bytes_of;
 
@@ -8,7 +8,7 @@ use crate::encryption::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn parts_are_encrypted_wherever_they_come_from() {
+async fn uploaded_and_copied_parts_are_encrypted() {
     let server = server().await;
     let http = &server.http;
     let (first, second, last) = (bytes_of(1, PART), bytes_of(2, PART + 1), bytes_of(3, 100));
@@ -37,7 +37,7 @@ async fn parts_are_encrypted_wherever_they_come_from() {
 }
 
 #[tokio::test]
-async fn a_part_comes_with_the_key_of_its_upload() {
+async fn part_requires_key_of_its_upload() {
     let server = server().await;
     let http = &server.http;
     let begin = |said| Upload::begun(http, "/bucket/k", with(http.ask("POST", "/bucket/k?uploads="), said));
@@ -46,7 +46,7 @@ async fn a_part_comes_with_the_key_of_its_upload() {
         with(upload.ask("PUT", "partNumber=1"), said).body("x").send().await.refused(400, "InvalidRequest");
     }
     with(ours.ask("PUT", "partNumber=1"), BY_SERVER).body("x").send().await.refused(400, "InvalidArgument");
-    // Some clients repeat what they said.
+    // Some clients repeat the headers of CreateMultipartUpload.
     with(ours.ask("PUT", "partNumber=1"), BY_NAME).body("x").send().await.ok();
     let part = with(theirs.ask("PUT", "partNumber=1"), BY_CUSTOMER).body("x").send().await.ok();
     let parts = [(1, part.header("etag").to_owned())];

@@ -1,4 +1,4 @@
-//! Uploads that are begun, listed, filled, completed and aborted.
+//! The basic multipart operations: create, upload part, list, complete and abort.
 
 use cairn_core::units::MIB;
 use cairn_erasure::testing::bytes_of;
@@ -7,7 +7,7 @@ use cairn_state_machine::{Operation, Table};
 use super::{PART, Upload, range, same, server, server_of_short_extents, tag, tag_of_parts};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_object_comes_in_parts_in_any_order() {
+async fn parts_can_be_uploaded_in_any_order() {
     let server = server().await;
     let http = &server.http;
     let begin = http
@@ -74,11 +74,11 @@ async fn an_object_comes_in_parts_in_any_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn long_parts_have_manifests_and_short_ones_share_stripes() {
+async fn large_parts_have_manifests_and_small_ones_are_packed() {
     let server = server_of_short_extents().await;
     let http = &server.http;
     let upload = Upload::begin(http, "/bucket/k").await;
-    // Over a page of 32 extents, over a row of 8, in one row, packed, and nothing at all.
+    // More than one page of 32 extents, more than a row of 8, a single row, packed, and empty.
     let bodies: Vec<_> =
         [40, 9, 5].into_iter().zip(1..).map(|(mib, seed)| bytes_of(seed, mib * MIB as usize)).collect();
     let mut parts = Vec::new();
@@ -99,7 +99,7 @@ async fn long_parts_have_manifests_and_short_ones_share_stripes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_part_is_put_again_and_the_last_one_counts() {
+async fn last_upload_of_part_wins() {
     let server = server_of_short_extents().await;
     let upload = Upload::begin(&server.http, "/bucket/k").await;
     for seed in 1..=3 {
@@ -115,7 +115,7 @@ async fn a_part_is_put_again_and_the_last_one_counts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_aborted_upload_is_gone() {
+async fn aborted_upload_is_gone() {
     let server = server().await;
     let http = &server.http;
     let upload = Upload::begin(http, "/bucket/k").await;
@@ -138,10 +138,10 @@ async fn an_aborted_upload_is_gone() {
         named.part(1, "x").await.refused(404, "NoSuchUpload");
         named.complete(&[(1, tag(b"x"))]).await.refused(404, "NoSuchUpload");
     }
-    let nowhere = Upload { target: "/nobody/k".into(), ..upload };
+    let nowhere = Upload { target: "/missing/k".into(), ..upload };
     nowhere.part(1, "x").await.refused(404, "NoSuchBucket");
-    http.ask("POST", "/nobody/k?uploads=").send().await.refused(404, "NoSuchBucket");
-    http.get("/nobody?uploads=").await.refused(404, "NoSuchBucket");
+    http.ask("POST", "/missing/k?uploads=").send().await.refused(404, "NoSuchBucket");
+    http.get("/missing?uploads=").await.refused(404, "NoSuchBucket");
     server.check();
 }
 
@@ -202,7 +202,7 @@ async fn uploads_are_listed_in_pages() {
     let prefix = "<Prefix>b/</Prefix>".to_owned();
     assert_eq!(seen, [&ids[0], &ids[1], &prefix, &ids[4], &ids[5]].map(String::clone));
     let behind = http.get("/bucket?key-marker=a&uploads=").await.ok();
-    assert_eq!(behind.all("UploadId"), ids[2..], "behind all uploads of the key");
+    assert_eq!(behind.all("UploadId"), ids[2..], "after all uploads of the key");
     let below = http.get("/bucket?encoding-type=url&prefix=d&uploads=").await.ok();
     assert_eq!((below.all("Key"), below.xml("EncodingType").as_deref()), (vec!["d%20d".to_owned()], Some("url")));
     http.get("/bucket?key-marker=a&upload-id-marker=made-up&uploads=").await.refused(400, "InvalidArgument");
@@ -214,7 +214,7 @@ async fn begin(http: &crate::support::client::Http, key: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_part_that_breaks_off_leaves_nothing() {
+async fn interrupted_part_leaves_nothing() {
     use tokio::io::AsyncWriteExt;
     let server = server_of_short_extents().await;
     let upload = Upload::begin(&server.http, "/bucket/k").await;
@@ -230,7 +230,7 @@ async fn a_part_that_breaks_off_leaves_nothing() {
     connection.write_all(format!("{head}\r\n").as_bytes()).await.unwrap();
     connection.write_all(&body[..50 << 20]).await.unwrap();
     drop(connection);
-    // A page had been committed: the manifest is given up, and says so.
+    // A page had been committed, so the manifest must be abandoned.
     let given_up = async {
         while server.count(Table::Retirement) == 0 {
             tokio::task::yield_now().await;
@@ -244,9 +244,9 @@ async fn a_part_that_breaks_off_leaves_nothing() {
     server.check();
 }
 
-/// A gateway that starts again, or whose session the log has ended, goes on with what others have begun.
+/// An upload can be continued after a gateway restarts or loses its session.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upload_outlives_the_session_that_began_it() {
+async fn upload_outlives_its_session() {
     let server = server_of_short_extents().await;
     let upload = Upload::begin(&server.http, "/bucket/k").await;
     let bodies = [bytes_of(1, 12 << 20), bytes_of(2, 10 << 20)];
@@ -255,7 +255,7 @@ async fn an_upload_outlives_the_session_that_began_it() {
     let ended = server.metadata.propose(vec![Operation::EndSession { id, last_renewal: None }]).await;
     ended.unwrap();
     let put = async {
-        // What was written under the old session is refused, and whole again when it is repeated.
+        // A write under the old session is rejected, and its retry succeeds.
         while let answer = upload.part(2, bodies[1].clone()).await
             && !answer.status.is_success()
         {
@@ -270,7 +270,7 @@ async fn an_upload_outlives_the_session_that_began_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn parts_that_are_not_what_was_promised_are_refused() {
+async fn invalid_part_requests_are_rejected() {
     let server = server().await;
     let upload = Upload::begin(&server.http, "/bucket/k").await;
     for number in ["0", "10001", "-1", "x", ""] {

@@ -1,4 +1,4 @@
-//! Many at once: completions, parts that are put again, sources that change.
+//! Concurrent completions, aborts, part uploads and source overwrites.
 
 use cairn_erasure::testing::bytes_of;
 use futures::future::join_all;
@@ -6,7 +6,7 @@ use futures::future::join_all;
 use super::{PART, Upload, same, server, tag};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_many_completions_there_is_one_version() {
+async fn concurrent_completions_create_one_version() {
     let server = server().await;
     let http = &server.http;
     let enabled = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
@@ -25,7 +25,7 @@ async fn of_many_completions_there_is_one_version() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_part_that_is_put_while_completing_is_in_whole_or_not_at_all() {
+async fn part_replacement_is_atomic_with_completion() {
     let server = server().await;
     for round in 0..20 {
         let upload = Upload::begin(&server.http, &format!("/bucket/{round}")).await;
@@ -43,7 +43,7 @@ async fn a_part_that_is_put_while_completing_is_in_whole_or_not_at_all() {
             }
         }
     }
-    // The same bytes again are another part, and the same object.
+    // Replacing a part with the same bytes does not fail the completion.
     for round in 0..20 {
         let upload = Upload::begin(&server.http, &format!("/bucket/same-{round}")).await;
         upload.part(1, "same").await.ok();
@@ -55,7 +55,7 @@ async fn a_part_that_is_put_while_completing_is_in_whole_or_not_at_all() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn completing_and_aborting_are_one_or_the_other() {
+async fn complete_and_abort_are_mutually_exclusive() {
     let server = server().await;
     for round in 0..20 {
         let upload = Upload::begin(&server.http, &format!("/bucket/{round}")).await;
@@ -78,7 +78,7 @@ async fn completing_and_aborting_are_one_or_the_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_source_that_changes_is_looked_at_again() {
+async fn part_copy_is_atomic_under_source_overwrites() {
     let server = server().await;
     let upload = Upload::begin(&server.http, "/bucket/k").await;
     let bodies = [bytes_of(1, 200_000), bytes_of(2, 200_000)];

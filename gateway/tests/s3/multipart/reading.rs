@@ -1,11 +1,11 @@
-//! Objects that were uploaded in parts, read by the number of a part and described part by part.
+//! Reading multipart objects by part number, and listing their parts with GetObjectAttributes.
 
 use bytes::Bytes;
 
 use super::{PART, Upload, server, tag};
 use crate::support::client::Answer;
 
-/// Parts 2, 5 and 9 of an upload: numbers are the client's.
+/// Part numbers need not be consecutive.
 const NUMBERS: [u16; 3] = [2, 5, 9];
 
 fn bodies() -> [Bytes; 3] {
@@ -41,7 +41,7 @@ async fn each_part_is_read_by_its_number() {
         assert_eq!(got.header("content-range"), format!("bytes {at}-{}/{size}", at + body.len() - 1));
         let crc = crc_fast::checksum(crc_fast::CrcAlgorithm::Crc64Nvme, &body).to_be_bytes();
         let crc = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, crc);
-        assert_eq!(got.header("x-amz-checksum-crc64nvme"), crc, "the part's own");
+        assert_eq!(got.header("x-amz-checksum-crc64nvme"), crc, "the part's own checksum");
         let head = ask("HEAD", number).await.ok();
         assert_eq!((head.status.as_u16(), head.header("content-length")), (206, &*body.len().to_string()));
         at += body.len();
@@ -53,7 +53,7 @@ async fn each_part_is_read_by_its_number() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_part_of_a_composite_checksum_says_so() {
+async fn part_reports_composite_checksum_type() {
     let server = server().await;
     let begin = server.http.ask("POST", "/bucket/k?uploads=").header("x-amz-checksum-algorithm", "SHA256");
     uploaded(&Upload::begun(&server.http, "/bucket/k", begin).await).await;
@@ -65,7 +65,7 @@ async fn a_part_of_a_composite_checksum_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn parts_are_told_in_pages() {
+async fn object_attributes_paginate_parts() {
     let server = server().await;
     uploaded(&Upload::begin(&server.http, "/bucket/k").await).await;
     let page = |headers: &'static [(&'static str, &'static str)]| {

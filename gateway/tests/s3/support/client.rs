@@ -1,4 +1,4 @@
-//! A client of a few lines: signed requests over HTTP/1, and answers as they came.
+//! A minimal HTTP/1 client that signs requests and returns raw responses.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use hyper_util::rt::TokioExecutor;
 use super::signer::{Signer, hash};
 use super::{ACCESS_KEY, SECRET_KEY};
 
-/// What came back.
+/// A fully received response.
 #[derive(Debug)]
 pub struct Answer {
     pub status: StatusCode,
@@ -22,12 +22,12 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The text of the first element of this name.
+    /// The text of the first XML element with this name.
     pub fn xml(&self, element: &str) -> Option<String> {
         self.all(element).into_iter().next()
     }
 
-    /// The texts of all elements of this name.
+    /// The text of every XML element with this name.
     pub fn all(&self, element: &str) -> Vec<String> {
         let text = std::str::from_utf8(&self.body).unwrap();
         let (open, close) = (format!("<{element}>"), format!("</{element}>"));
@@ -38,7 +38,7 @@ impl Answer {
         self.headers.get(name).unwrap_or_else(|| panic!("no {name} in {self:?}")).to_str().unwrap()
     }
 
-    /// Asserts status and code.
+    /// Asserts the HTTP status and the S3 error code.
     #[track_caller]
     pub fn refused(&self, status: u16, code: &str) {
         assert_eq!((self.status.as_u16(), self.xml("Code").as_deref()), (status, Some(code)), "{self:?}");
@@ -51,7 +51,7 @@ impl Answer {
     }
 }
 
-/// One server's client.
+/// A client for one server.
 #[derive(Debug, Clone)]
 pub struct Http {
     pub host: String,
@@ -59,7 +59,6 @@ pub struct Http {
     pub signer: Signer,
 }
 
-/// A request that is being put together.
 pub struct Ask<'a> {
     http: &'a Http,
     method: &'a str,
@@ -77,7 +76,7 @@ impl Http {
         Self { host: address.to_string(), client, signer: Signer::new(ACCESS_KEY, SECRET_KEY) }
     }
 
-    /// `target` is the path, and behind a question mark the query.
+    /// Starts a request. `target` is the path with an optional query.
     pub fn ask<'a>(&'a self, method: &'a str, target: &str) -> Ask<'a> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         Ask {
@@ -123,7 +122,7 @@ impl Ask<'_> {
         self
     }
 
-    /// What `x-amz-content-sha256` says, instead of the body's hash.
+    /// Overrides `x-amz-content-sha256`, which defaults to the body's hash.
     pub fn payload(mut self, payload: &str) -> Self {
         self.payload = Some(payload.into());
         self
@@ -139,7 +138,7 @@ impl Ask<'_> {
         self
     }
 
-    /// The request without its body, and the signature.
+    /// Returns the signed request head and its signature.
     pub fn signed(&self) -> (http::request::Builder, String) {
         let mut headers = self.headers.clone();
         headers.entry("host".into()).or_insert_with(|| self.http.host.clone());
@@ -162,7 +161,7 @@ impl Ask<'_> {
         self.http.send(request.body(Full::new(self.body.clone())).unwrap()).await
     }
 
-    /// Sends a body that is made from the signature of the head.
+    /// Sends a body that `chunks` builds from the seed signature.
     pub async fn send_chunks(self, chunks: impl FnOnce(&Signer, &str) -> Vec<u8>) -> Answer {
         let (request, signature) = self.signed();
         let body = chunks(self.signer.as_ref().unwrap(), &signature);

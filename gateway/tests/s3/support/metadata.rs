@@ -1,4 +1,4 @@
-//! A real voter: its log on three of four simulated drives, its rows, its sessions.
+//! A real metadata voter whose log is on three of four simulated drives.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, Shell, VoterId};
 use cairn_state_machine::Operation;
 use cairn_state_machine::rows::session::SessionKind;
 
-/// What must live as long as the client.
+/// The voter and its file system, which must outlive the client.
 pub struct Kept {
     node: MetadataNode,
     files: FaultyFiles,
@@ -40,7 +40,7 @@ impl Kept {
         contents
     }
 
-    /// From here on the log answers nobody. The rows that are here can still be read.
+    /// Stops the log. Local rows remain readable.
     pub async fn end_log(&self) {
         self.node.clone().close().await.unwrap();
     }
@@ -52,9 +52,9 @@ fn dir(drive: u64) -> PathBuf {
     PathBuf::from(format!("/d{drive}"))
 }
 
-/// Forms a cluster of this version of the state machine's function, and begins a gateway's session.
+/// Bootstraps a cluster with this state machine version and opens a gateway session.
 pub async fn start(node: NodeId, form: Operation, function: u8) -> (Client, Kept) {
-    let Operation::Form { cluster, .. } = &form else { panic!("a cluster is formed by Form") };
+    let Operation::Form { cluster, .. } = &form else { panic!("the bootstrap operation must be Form") };
     let cluster: ClusterId = *cluster;
     let faulty = FaultyFiles::new(1, FaultPlan::default());
     let files = faulty.shared();

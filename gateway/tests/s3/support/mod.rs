@@ -1,4 +1,4 @@
-//! A gateway on a free loopback port, over a real metadata voter and drives in memory, and a small client for it.
+//! Test support: a gateway on a loopback port, with a real metadata voter and in-memory drives.
 
 pub mod client;
 pub mod metadata;
@@ -32,13 +32,13 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 pub const ACCESS_KEY: &str = "AKIDEXAMPLE";
-pub const SECRET_KEY: &str = "a secret that nobody knows";
+pub const SECRET_KEY: &str = "the secret of the root key";
 pub const OTHER_KEY: &str = "AKIDOTHER";
 pub const OTHER_SECRET: &str = "the secret of a key that is not root";
 pub const CLUSTER_SECRET: [u8; 32] = [7; 32];
 const NODE: NodeId = NodeId(1);
 
-/// What `Content-MD5` says of a body.
+/// The `Content-MD5` value of a body.
 pub fn md5(body: &str) -> String {
     base64::engine::general_purpose::STANDARD.encode(Md5::digest(body))
 }
@@ -53,7 +53,6 @@ pub struct Server {
     pub http: client::Http,
     stop: Option<oneshot::Sender<()>>,
     running: Option<JoinHandle<usize>>,
-    /// What the metadata lives on, for as long as the server does.
     pub kept: metadata::Kept,
 }
 
@@ -63,7 +62,7 @@ struct Echo;
 impl AdminApi for Echo {
     async fn call(&self, method: &Method, path: &str, query: &str, body: Bytes) -> (StatusCode, Bytes) {
         assert_ne!(path, "panic", "a test requested this panic");
-        let text = format!(r#"{{"asked": "{method} {path}?{query}", "bytes": {}}}"#, body.len());
+        let text = format!(r#"{{"request": "{method} {path}?{query}", "bytes": {}}}"#, body.len());
         (StatusCode::OK, text.into())
     }
 }
@@ -77,7 +76,7 @@ impl Server {
         Self::among(FUNCTION_VERSION, drive_count, config).await
     }
 
-    /// In a cluster where some nodes know no later version of the state machine's function than this.
+    /// Starts a server in a cluster with this state machine version.
     pub async fn among(function: u8, drive_count: usize, config: GatewayConfig) -> Self {
         let drives = MemoryDrives::new(drive_count);
         let sealer = SecretCipher::new(&CLUSTER_SECRET);
@@ -134,13 +133,13 @@ impl Server {
         Self { address, gateway, metadata, drives, faults, http, stop: Some(stop), running: Some(running), kept }
     }
 
-    /// Asks the server to stop; the number of connections that it had to cut.
+    /// Stops the server and returns the number of connections that were closed forcibly.
     pub async fn stop(&mut self) -> usize {
         drop(self.stop.take());
         self.running.take().unwrap().await.unwrap()
     }
 
-    /// Asserts that the rows keep every invariant that has a checker.
+    /// Runs the invariant checkers on the metadata.
     #[track_caller]
     pub fn check(&self) {
         let violations = cairn_state_machine::check::check(&self.metadata.read_stale()).unwrap();
@@ -159,7 +158,7 @@ impl Server {
         contents
     }
 
-    /// How many rows a table has.
+    /// The number of rows in a table.
     pub fn count(&self, table: Table) -> usize {
         let mut rows = 0;
         let counted = self.metadata.read_stale().scan(&[table as u8], Some(&[table as u8 + 1]), &mut |_, _| {
@@ -170,7 +169,7 @@ impl Server {
         rows
     }
 
-    /// How many stripes have a geometry, of large objects and of small ones.
+    /// The number of stripes with this geometry, packed or not.
     pub fn stripes_of(&self, geometry: &str) -> usize {
         let geometry: Geometry = geometry.parse().unwrap();
         let mut stripes = 0;
@@ -182,7 +181,7 @@ impl Server {
         stripes
     }
 
-    /// Adds a storage class, the only one beside STANDARD.
+    /// Adds a storage class. Only one can be added.
     pub async fn add_class(&self, class: &str, geometry: &str) -> ProfileId {
         let id = ProfileId(1);
         let (class, geometry) = (class.to_owned(), geometry.parse().unwrap());
@@ -191,7 +190,7 @@ impl Server {
         id
     }
 
-    /// Has everything that is put into a bucket from now on, and names no storage class, written for a profile.
+    /// Sets the profile for new objects of a bucket that specify no storage class.
     pub async fn give_profile(&self, bucket: &str, profile: ProfileId) {
         let name = BucketName::new(bucket).unwrap();
         let (id, _) = query::bucket_by_name(&self.metadata.read_stale(), &name).unwrap().unwrap();
@@ -200,7 +199,7 @@ impl Server {
         assert_eq!(self.metadata.propose(vec![given]).await.unwrap(), [Outcome::Done]);
     }
 
-    /// Makes drives fail, by their numbers from 1 on.
+    /// Sets or clears a fault on drives, which are numbered from 1.
     pub fn fail(&self, numbers: impl IntoIterator<Item = u64>, fault: impl Into<Option<DriveFault>> + Clone) {
         for number in numbers {
             self.drives.drive(DriveId(number)).set_fault(fault.clone().into());

@@ -1,4 +1,4 @@
-//! Signatures of version 4, as clients make them: by header, presigned, and chunk by chunk.
+//! Client-side SigV4: header signatures, presigned URLs and signed chunks.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 use time::OffsetDateTime;
 use time::macros::format_description;
 
-/// Who signs, and when.
+/// Credentials and a signing time.
 #[derive(Debug, Clone)]
 pub struct Signer {
     pub access_key: String,
@@ -38,12 +38,12 @@ impl Signer {
         format!("{}/{}/s3/aws4_request", &self.stamp()[..8], self.region)
     }
 
-    /// Who signs, for which day and region.
+    /// The access key and credential scope.
     pub fn credential(&self) -> String {
         format!("{}/{}", self.access_key, self.scope())
     }
 
-    /// What version 4 makes of a text.
+    /// Signs a string with the derived signing key.
     pub fn sign(&self, text: &str) -> String {
         let first = hmac(format!("AWS4{}", self.secret_key).as_bytes(), &self.stamp()[..8]);
         let key = ["s3", "aws4_request"].iter().fold(hmac(&first, &self.region), |key, part| hmac(&key, part));
@@ -54,7 +54,7 @@ impl Signer {
         format!("AWS4-HMAC-SHA256\n{}\n{}\n{}", self.stamp(), self.scope(), hash(canonical.as_bytes()))
     }
 
-    /// The headers that sign a request, and the signature. `headers` are signed, names in lower case.
+    /// Signs a request and returns its headers and signature. Header names must be in lower case.
     pub fn by_header(
         &self,
         method: &str,
@@ -86,7 +86,7 @@ impl Signer {
         self.presigned_with(method, host, path, expires, "")
     }
 
-    /// The same with more parameters, which begin with `&`.
+    /// Like [`Self::presigned`], with extra parameters that begin with `&`.
     pub fn presigned_with(&self, method: &str, host: &str, path: &str, expires: u32, more: &str) -> String {
         let credential = format!("{}/{}", self.access_key, self.scope());
         let query = format!(
@@ -98,7 +98,7 @@ impl Signer {
         format!("{query}&X-Amz-Signature={}", self.sign(&self.string_to_sign(&canonical)))
     }
 
-    /// A body in signed chunks, with the trailers it is to end with.
+    /// Encodes a body as signed chunks, with optional trailers.
     pub fn signed_chunks(&self, seed: &str, body: &[u8], chunk: usize, trailers: &[(&str, &str)]) -> Vec<u8> {
         let mut signed = Vec::new();
         let mut previous = seed.to_owned();
@@ -125,7 +125,7 @@ impl Signer {
     }
 }
 
-/// A body in chunks without signatures, with the trailers it is to end with.
+/// Encodes a body as unsigned chunks, with optional trailers.
 pub fn unsigned_chunks(body: &[u8], chunk: usize, trailers: &[(&str, &str)]) -> Vec<u8> {
     let mut chunked = Vec::new();
     for part in body.chunks(chunk) {

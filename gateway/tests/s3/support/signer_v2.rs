@@ -1,5 +1,4 @@
-//! Signatures of version 2, written down from the protocol and not from the code that verifies them: what is signed is
-//! given by the test.
+//! Client-side SigV2, implemented from the specification. Each test supplies its own string to sign.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -18,7 +17,7 @@ pub fn authorization(key: &str, secret: &str, text: &str) -> String {
     format!("AWS {key}:{}", sign(secret, text))
 }
 
-/// The query of a signed address. `text` is what is signed.
+/// The query of a presigned URL. `text` is the string to sign.
 pub fn query(key: &str, secret: &str, expires: u64, text: &str) -> String {
     let signature = sign(secret, text).replace('+', "%2B").replace('/', "%2F").replace('=', "%3D");
     format!("AWSAccessKeyId={key}&Expires={expires}&Signature={signature}")

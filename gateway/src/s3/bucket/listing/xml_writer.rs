@@ -1,4 +1,5 @@
-//! The XML of a page of keys, written straight from its rows. By way of s3s's types and writer, that was a third of a page's time.
+//! Serializes a listing page directly from its rows. Going through the types and serializer of s3s took a third of the
+//! time per page.
 
 use std::fmt::{Display, Write as _};
 
@@ -15,16 +16,15 @@ use crate::protocol::response::PrebuiltBody;
 const BEGIN: &str =
     r#"<?xml version="1.0" encoding="UTF-8"?><ListBucketResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/">"#;
 
-/// About what an object takes whose key is short.
+/// The approximate XML size of an entry with a short key.
 const ENTRY_BYTES: usize = 320;
 
-/// A document in the making.
+/// Builds a `ListBucketResult` document.
 pub struct ListingWriter {
     xml: String,
     url: bool,
 }
 
-/// What is shown of an object.
 pub struct ListedObject<'a> {
     pub key: &'a str,
     pub modified: WallTime,
@@ -34,21 +34,21 @@ pub struct ListedObject<'a> {
 }
 
 impl ListingWriter {
-    /// For so many entries. `url`: whether keys are percent-encoded.
+    /// Reserves space for `entries` entries. `url` selects URL-encoded keys.
     pub fn begin(entries: usize, url: bool) -> Self {
         let mut xml = String::with_capacity((entries + 2) * ENTRY_BYTES);
         xml.push_str(BEGIN);
         Self { xml, url }
     }
 
-    /// Any text, if there is one.
+    /// Writes an escaped text element, unless `text` is `None`.
     pub fn text(&mut self, name: &str, text: Option<&str>) {
         if let Some(text) = text {
             self.element(name, |within| within.xml.push_str(&quick_xml::escape::escape(text)));
         }
     }
 
-    /// A key or a piece of one, if there is one.
+    /// Writes a key or prefix, URL-encoded if required, unless it is `None`.
     pub fn key(&mut self, name: &str, key: Option<&str>) {
         match key {
             Some(key) if self.url => self.element(name, |within| url_encoding::append(key, &mut within.xml)),
@@ -56,12 +56,12 @@ impl ListingWriter {
         }
     }
 
-    /// A number or the like, in which nothing needs to be escaped.
+    /// Writes a value that needs no escaping.
     pub fn value(&mut self, name: &str, value: impl Display) {
-        self.element(name, |within| write!(within.xml, "{value}").expect("a string takes every character"));
+        self.element(name, |within| write!(within.xml, "{value}").expect("writing to a String cannot fail"));
     }
 
-    /// Says how keys are encoded, if they are.
+    /// Writes `EncodingType` if keys are URL-encoded.
     pub fn encoding(&mut self) {
         self.text("EncodingType", self.url.then_some("url"));
     }
@@ -141,7 +141,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_what_s3s_would_write(
+        fn output_matches_s3s_serializer(
             text in "[ -~\t\n\rä€]{0,24}",
             (millis, size) in (0..253_402_300_800_000u64, 0..5u64 << 40),
             parts in proptest::option::of(1..=10_000u16),
