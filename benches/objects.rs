@@ -58,7 +58,7 @@ async fn send(assembly: &Assembly, clock: &dyn Clock, method: &str, path: &str, 
         request = request.header(name, value);
     }
     let request = request.body(Full::new(body)).expect("a well-formed request");
-    let answer = assembly.gateway().answer(request).await;
+    let answer = assembly.gateway().handle(request).await;
     assert!(answer.status().is_success(), "{method} {path}: {}", answer.status());
     answer.into_body().collect().await.expect("a whole answer").to_bytes().len()
 }

@@ -18,11 +18,11 @@ use cairn_core::{ChunkHead, ChunkName, Geometry, SessionId, StripeId, WallTime, 
 use cairn_erasure::CodingPool;
 use cairn_erasure::codec::encode;
 use cairn_erasure::testing::bytes_of;
-use cairn_gateway::digest::md5::RunningMd5;
-use cairn_gateway::digest::md5::together::Together;
 use cairn_harness::measure::{cpu_seconds, on_six_drives, spread};
 use cairn_journal::Files as _;
 use cairn_journal::files::real::RealFiles;
+use cairn_md5::Md5;
+use cairn_objects::checksum::lane_scheduler::LaneScheduler;
 use futures::future::join_all;
 use tokio_util::sync::CancellationToken;
 
@@ -125,14 +125,14 @@ fn cut(object: &Bytes) -> Chunks {
 /// As the gateway does it: whoever comes at the same time is hashed in step.
 fn md5(objects: &[Bytes]) {
     let runtime = tokio::runtime::Builder::new_multi_thread().build().expect("threads");
-    let together = Together::new(CodingPool::per_core());
+    let together = LaneScheduler::new(CodingPool::per_core());
     let needed = CancellationToken::new();
     needed.cancel();
     let streams = objects.iter().map(|object| {
         let (member, object, needed) = (together.join(), object.clone(), needed.clone());
         runtime.spawn(async move {
             for _ in 0..OBJECTS / CLIENTS {
-                black_box(member.update(RunningMd5::default(), object.clone(), needed.clone()).await.finish());
+                black_box(member.update(Md5::default(), object.clone(), needed.clone()).await.finish());
             }
         })
     });

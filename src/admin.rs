@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_cluster::{ListenerMeter, Members, Pool, Profile, Standing};
 use cairn_core::{BucketName, ChunkStore as _, Clock, DriveId, Drives, follow};
-use cairn_gateway::admin::AdminApi;
+use cairn_gateway::AdminApi;
 use cairn_metadata::{ChangeError, Client, MetadataNode};
 use cairn_repair::damage::Damage;
 use cairn_repair::{FaultQueue, Leadership, Meter, Pace};
@@ -67,7 +67,7 @@ pub struct Admin {
     /// Those of this process.
     pub own: Arc<OwnDrives>,
     /// Decrypts access keys, to report those for which that fails.
-    pub sealer: cairn_gateway::SecretSealer,
+    pub sealer: cairn_iam::SecretCipher,
     /// Takes drives in, where this process stores data.
     pub newcomers: Option<Arc<Newcomers>>,
     /// What the repair daemon found and did.

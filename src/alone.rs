@@ -154,7 +154,7 @@ pub async fn serve(
             *listener = None;
         }
         let cut = tokio::select! {
-            cut = assembly.take_leave(serving, failure.is_none(), ending.asked()) => cut,
+            cut = assembly.begin_shutdown(serving, failure.is_none(), ending.asked()) => cut,
             never = &mut telling => match never {},
         };
         (failure, cut)

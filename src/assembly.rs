@@ -34,7 +34,8 @@ use std::time::Duration;
 use cairn_cluster::Standing;
 use cairn_core::{Clock, Drives, Entropy, Geometry, NodeId};
 use cairn_erasure::CodingPool;
-use cairn_gateway::{Gateway, GatewayConfig, SecretSealer, Surroundings};
+use cairn_gateway::{Gateway, GatewayConfig, GatewayDeps};
+use cairn_iam::SecretCipher;
 use cairn_journal::{Files, Shell};
 use cairn_lsm::Overlays;
 use cairn_metadata::{Client, MemberStatus, MetadataNode, NodeFailure};
@@ -307,7 +308,7 @@ impl Assembly {
         });
         let certificates =
             Certificates { s3: gateway.tls.clone(), nodes: outlook.as_ref().map(|outlook| outlook.pool.clone()) };
-        let sealer = SecretSealer::new(rooms.secret().expose());
+        let sealer = SecretCipher::new(rooms.secret().expose());
         notices.extend(secrets::undecryptable_keys_advice(sealer.count_undecryptable(&client.read_stale())?));
         let admin = Arc::new(Admin {
             certificates: certificates.clone(),
@@ -330,7 +331,7 @@ impl Assembly {
             ties.introducing.show(certificates, drives.clone(), own.clone());
             ties.introducing.be_ready(true);
         }
-        let surroundings = Surroundings {
+        let surroundings = GatewayDeps {
             cluster: rooms.cluster(),
             node: rooms.node(),
             secret: *rooms.secret().expose(),
@@ -344,7 +345,7 @@ impl Assembly {
         };
         let connections_max = crate::descriptors::connections_max(gateway.connections_max);
         let gateway = Gateway::new(GatewayConfig { connections_max, ..gateway }, surroundings)?;
-        pace.give_way_to(gateway.traffic().foreground().clone());
+        pace.give_way_to(gateway.metrics().foreground().clone());
         let standard = topology::standard(&client).await?;
         let keeping = writable.then(|| Keeping::start(log_drives, own.clone()));
         Ok(Self {
@@ -444,12 +445,17 @@ impl Assembly {
 
     /// Ends what serves S3; how many connections had to be cut. A process that `ends` says so first, to balancers and to other nodes, and leaves
     /// them time to notice until it is `hurried`. Before another start nobody is told: whoever connects waits for that.
-    pub async fn take_leave(&self, serving: Option<Serving>, ends: bool, hurried: impl Future<Output = ()>) -> usize {
+    pub async fn begin_shutdown(
+        &self,
+        serving: Option<Serving>,
+        ends: bool,
+        hurried: impl Future<Output = ()>,
+    ) -> usize {
         if ends {
-            self.gateway.take_leave();
+            self.gateway.begin_shutdown();
             self.hand_over().await;
         } else {
-            self.gateway.hurry();
+            self.gateway.skip_drain_delay();
         }
         match serving {
             Some(serving) => serving.stop(hurried).await,
@@ -538,7 +544,7 @@ impl Serving {
         let ended = tokio::select! {
             ended = &mut task => ended,
             () = hurried => {
-                gateway.hurry();
+                gateway.skip_drain_delay();
                 task.await
             }
         };

@@ -31,7 +31,7 @@ where
     F: FormatEvent<S, N>,
 {
     fn format_event(&self, context: &FmtContext<'_, S, N>, mut to: Writer<'_>, event: &Event<'_>) -> fmt::Result {
-        let Some(id) = request_id::answered() else { return self.format.format_event(context, to, event) };
+        let Some(id) = request_id::current() else { return self.format.format_event(context, to, event) };
         let mut line = String::new();
         self.format.format_event(context, Writer::new(&mut line), event)?;
         let line = line.trim_end();
@@ -95,7 +95,7 @@ mod tests {
             let logged = || tracing::warn!(drive = 7, "it fails");
             let both = async {
                 logged();
-                request_id::answering(id, async { logged() }).await;
+                request_id::scope(id, async { logged() }).await;
             };
             let _quiet = if json {
                 let format = plain.json().flatten_event(true);

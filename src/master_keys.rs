@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use cairn_core::Entropy;
-use cairn_gateway::{MasterKeys, MasterKeysError};
+use cairn_objects::{MasterKeys, MasterKeysError};
 use zeroize::Zeroizing;
 
 use crate::key_files::{self, InsideDrive};
@@ -74,7 +74,7 @@ pub fn settle(dir: &Path, entropy: &dyn Entropy) -> Result<PathBuf, KeyFileError
     let name = format!("key-{:08x}", entropy.next_u64() >> 32);
     let beside = dir.join(".master.keys.new");
     let written = || -> io::Result<()> {
-        let text = Zeroizing::new([HEAD, &MasterKeys::drawn(&name, entropy)].concat());
+        let text = Zeroizing::new([HEAD, &MasterKeys::generate_line(&name, entropy)].concat());
         key_files::write_temporary(&beside, text.as_bytes())?;
         fs::rename(&beside, &path)?;
         // The name is on the disk, too, before anything is sealed with the key.

@@ -54,7 +54,7 @@ impl Metrics {
         let mut registry = Registry::default();
         process::register(&mut registry);
         let cairn = registry.sub_registry_with_prefix("cairn");
-        self.gateway.traffic().register(cairn);
+        self.gateway.metrics().register(cairn);
         let ready = self.gateway.ready().await.is_ok();
         table::number(cairn, "ready", "Whether requests can be answered", u64::from(ready));
         let status = if ready { self.status().await } else { Err("nothing can be read now".to_owned()) };
@@ -88,7 +88,7 @@ impl Metrics {
     }
 
     /// Whether requests can be answered, and if not, why, for whoever may send some by the answer.
-    pub async fn tell_ready(&self) -> Result<(), String> {
-        self.gateway.tell_ready().await
+    pub async fn probe_ready(&self) -> Result<(), String> {
+        self.gateway.probe_ready().await
     }
 }

@@ -155,7 +155,7 @@ pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
                 listener = None;
             }
             let cut = tokio::select! {
-                cut = assembly.take_leave(serving, failure.is_none(), ending.asked()) => cut,
+                cut = assembly.begin_shutdown(serving, failure.is_none(), ending.asked()) => cut,
                 never = &mut telling => match never {},
             };
             (ended, failure, cut)
@@ -198,8 +198,8 @@ async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 fn gateway_config(config: &NodeConfig, tls: Option<Arc<Tls>>) -> GatewayConfig {
-    let balancer_patience = Duration::from_secs(config.patience.balancer_seconds);
-    GatewayConfig { signature_v2: config.signature_v2, tls, balancer_patience, ..GatewayConfig::default() }
+    let drain_delay = Duration::from_secs(config.patience.balancer_seconds);
+    GatewayConfig { signature_v2: config.signature_v2, tls, drain_delay, ..GatewayConfig::default() }
 }
 
 async fn turn_away(listener: Option<&TcpListener>, tls: Option<Arc<Tls>>, startup: Arc<Startup>) -> Infallible {

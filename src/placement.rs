@@ -17,7 +17,6 @@ use cairn_core::{
     BucketName, ChunkError, ChunkName, DriveId, Drives, ExtentId, LogIndex, NodeId, ObjectKey, StripeId, VersionId,
     WriteId,
 };
-use cairn_gateway::names;
 use cairn_metadata::query::{self, LocatedPlace};
 use cairn_placement::{Layout, Topology};
 use cairn_state_machine::operation::VersionChoice;
@@ -236,7 +235,7 @@ fn by_rows(
             object = Some(Object {
                 bucket: bucket.to_string(),
                 key: key.as_str().to_owned(),
-                version: names::version_id(version.version, version.null),
+                version: cairn_objects::format_version_id(version.version, version.null),
                 bytes: attributes.size,
                 profile: profile.geometry.to_string(),
                 class: profile.class,

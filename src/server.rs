@@ -56,8 +56,8 @@ pub async fn run(args: ServerArgs) -> anyhow::Result<()> {
         history: config.history,
     };
     let tls = config.tls.as_ref().map(TlsConfig::open).transpose()?;
-    let (signature_v2, balancer_patience) = (config.signature_v2, config.balancer_patience);
-    let gateway = GatewayConfig { signature_v2, tls, balancer_patience, master_keys, ..GatewayConfig::default() };
+    let (signature_v2, drain_delay) = (config.signature_v2, config.drain_delay);
+    let gateway = GatewayConfig { signature_v2, tls, drain_delay, master_keys, ..GatewayConfig::default() };
     let mut orders =
         Orders { given_up: args.without.iter().copied().collect(), accept_loss: args.accept_loss, ..Orders::default() };
     let identities = found.present.iter().map(|(_, identity)| *identity);

@@ -15,7 +15,6 @@ use bytes::Bytes;
 use cairn_cluster::service::{Declined, Failure, Reply};
 use cairn_cluster::{Call, Class, Payload, ServiceId};
 use cairn_core::{BucketId, BucketName, Clock};
-use cairn_gateway::names;
 use cairn_metadata::{View, query};
 use cairn_repair::exposure::walk::{Seen, Walk};
 use cairn_repair::{Away, Leadership, Standing};
@@ -216,7 +215,7 @@ fn told(seen: &Seen<'_>, bucket: String) -> Unreadable {
     Unreadable {
         bucket,
         key: seen.key.as_str().to_owned(),
-        version: names::version_id(seen.version.version, seen.version.null),
+        version: cairn_objects::format_version_id(seen.version.version, seen.version.null),
         newest: seen.newest,
         bytes: seen.bytes,
         modified: calendar::moment(seen.version.modified),

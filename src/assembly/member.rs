@@ -17,7 +17,8 @@ use anyhow::Context;
 use cairn_cluster::{Detection, Network, Profile};
 use cairn_core::ClusterId;
 use cairn_core::follow;
-use cairn_gateway::{GatewayConfig, SecretSealer};
+use cairn_gateway::GatewayConfig;
+use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, NodeFailure, ProposeError, SessionPolicy, Standing, StartError};
 use cairn_oplog::{OpLogError, Orders, Refusal};
 use cairn_repair::RepairConfig;
@@ -291,7 +292,7 @@ async fn follow(
             outlook: outlook(options, ties, &core),
             drives: drives.clone(),
             own: own.clone(),
-            sealer: SecretSealer::new(rooms.secret().expose()),
+            sealer: SecretCipher::new(rooms.secret().expose()),
             clock: parts.clock.clone(),
         })));
         let given_up = given_up(ties, &question, membership);

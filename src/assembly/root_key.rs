@@ -9,8 +9,8 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use cairn_core::Geometry;
-use cairn_gateway::SecretSealer;
-use cairn_gateway::seal::OpenError;
+use cairn_iam::DecryptSecretError;
+use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, StartError};
 use cairn_state_machine::row::{Row, Table};
 use cairn_state_machine::rows::access_key::AccessKeyRow;
@@ -43,7 +43,7 @@ pub async fn settle(
     RootKeySources { demanded, saved }: RootKeySources,
     zone: String,
 ) -> anyhow::Result<Credentials> {
-    let sealer = SecretSealer::new(rooms.secret().expose());
+    let sealer = SecretCipher::new(rooms.secret().expose());
     match core.node.ready().await {
         Ok(()) => {}
         Err(StartError::NotFormed) => {
@@ -69,7 +69,7 @@ pub async fn settle(
 async fn replace(
     parts: &Parts,
     client: &Client,
-    sealer: &SecretSealer,
+    sealer: &SecretCipher,
     key: Credentials,
     known: Vec<Credentials>,
 ) -> anyhow::Result<Credentials> {
@@ -82,7 +82,7 @@ async fn replace(
              the original cluster.json and root key, or continue with --without"
         );
     }
-    let sealed = sealer.seal(&key.access_key, &key.secret_key, &*parts.entropy)?;
+    let sealed = sealer.encrypt(&key.access_key, &key.secret_key, &*parts.entropy)?;
     let put = Operation::PutAccessKey { id: key.access_key.clone(), sealed_secret: ByteVec::from(sealed), root: true };
     let others = known.into_iter().filter(|other| other.access_key != key.access_key);
     let removals = others.map(|other| Operation::RemoveAccessKey { id: other.access_key });
@@ -95,7 +95,7 @@ async fn replace(
 }
 
 /// Waits until another node has set a root key. This node keeps voting meanwhile, because that node needs a quorum.
-async fn wait_for_root_key(client: &Client, sealer: &SecretSealer) -> anyhow::Result<Credentials> {
+async fn wait_for_root_key(client: &Client, sealer: &SecretCipher) -> anyhow::Result<Credentials> {
     tracing::warn!(
         "no root key can be decrypted with this cluster file: waiting until one is set. Start any node with \
          CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY, or restore the old cluster.json on every node"
@@ -111,7 +111,7 @@ async fn wait_for_root_key(client: &Client, sealer: &SecretSealer) -> anyhow::Re
 fn form(
     parts: &Parts,
     rooms: &Rooms,
-    (sealer, key): (&SecretSealer, &Credentials),
+    (sealer, key): (&SecretCipher, &Credentials),
     zone: String,
 ) -> anyhow::Result<Operation> {
     Ok(Operation::Form {
@@ -121,12 +121,12 @@ fn form(
         drives: rooms.dirs().iter().map(|dir| new_drive(dir)).collect(),
         standard: Geometry::standard_for(rooms.dirs().len()),
         access_key: key.access_key.clone(),
-        sealed_secret: ByteVec::from(sealer.seal(&key.access_key, &key.secret_key, &*parts.entropy)?),
+        sealed_secret: ByteVec::from(sealer.encrypt(&key.access_key, &key.secret_key, &*parts.entropy)?),
         voter: FIRST_VOTER,
     })
 }
 
-fn decryptable_root_keys(rows: &impl RowSource, sealer: &SecretSealer) -> anyhow::Result<Vec<Credentials>> {
+fn decryptable_root_keys(rows: &impl RowSource, sealer: &SecretCipher) -> anyhow::Result<Vec<Credentials>> {
     let mut roots = Vec::new();
     AccessKeyRow::scan(rows, &[Table::AccessKey as u8], |id, row| {
         roots.extend(row.root.then_some((id, row)));
@@ -134,10 +134,10 @@ fn decryptable_root_keys(rows: &impl RowSource, sealer: &SecretSealer) -> anyhow
     })?;
     let mut known = Vec::new();
     for (access_key, row) in roots {
-        match sealer.open(&access_key, &row.sealed_secret) {
+        match sealer.decrypt(&access_key, &row.sealed_secret) {
             Ok(secret) => known.push(Credentials { access_key, secret_key: secret.to_string() }),
-            Err(OpenError::Unfit { .. }) => {}
-            Err(error @ OpenError::Newer { .. }) => return Err(error.into()),
+            Err(DecryptSecretError::Invalid { .. }) => {}
+            Err(error @ DecryptSecretError::Newer { .. }) => return Err(error.into()),
         }
     }
     Ok(known)

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use cairn_core::clock::SystemClock;
-use cairn_gateway::authority::user_id;
+use cairn_iam::user_id;
 use cairn_metadata::{Client, ProposeError, ReadError};
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::cluster::ClusterRow;

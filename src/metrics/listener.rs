@@ -86,7 +86,7 @@ async fn answer(metrics: &Metrics, request: Request<Incoming>) -> Response<Full<
             answer
         }
         "/health/live" => text(StatusCode::OK, "live\n".to_owned()),
-        "/health/ready" => match metrics.tell_ready().await {
+        "/health/ready" => match metrics.probe_ready().await {
             Ok(()) => text(StatusCode::OK, "ready\n".to_owned()),
             Err(why) => text(StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")),
         },

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cairn_core::{Clock, Drives};
-use cairn_gateway::SecretSealer;
+use cairn_iam::SecretCipher;
 use cairn_metadata::MetadataNode;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -46,7 +46,7 @@ pub struct Opened {
     /// Its own drives.
     pub own: Arc<OwnDrives>,
     /// Decrypts the secrets of access keys.
-    pub sealer: SecretSealer,
+    pub sealer: SecretCipher,
     /// Time.
     pub clock: Arc<dyn Clock>,
 }

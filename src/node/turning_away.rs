@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::admission::Slots;
-use cairn_gateway::admin::diagnostics::{self, LocalCaller};
-use cairn_gateway::signature_v4::usual::Circumstances;
+use cairn_gateway::SignatureContext;
+use cairn_gateway::diagnostics::{self, LocalCaller};
 use cairn_gateway::tls::Tls;
 use cairn_metadata::MetadataNode;
 use cairn_state_machine::Row as _;
@@ -73,7 +73,7 @@ async fn serve(
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let service = service_fn(move |request: Request<Incoming>| {
         let (phase, (mut head, body)) = (startup.phase(), request.into_parts());
-        cairn_gateway::host::name(&mut head);
+        cairn_gateway::fill_host_header(&mut head);
         let bodiless = body.is_end_stream();
         async move {
             let diagnosis = match &phase {
@@ -99,7 +99,7 @@ async fn serve(
 /// The response to a diagnostic request; none if the cluster probably has a leader, because then other nodes know more.
 async fn diagnose(opened: &Opened, head: &request::Parts, bodiless: bool) -> Option<diagnostics::Response> {
     let Opened { node, outlook, drives, own, sealer, clock } = opened;
-    let around = Circumstances { bodiless, region: None, now: clock.wall() };
+    let around = SignatureContext { bodiless, region: None, now: clock.wall() };
     let caller = diagnostics::authenticate(head, around, &node.local_rows(), sealer);
     match caller {
         LocalCaller::Root => {}

@@ -53,7 +53,7 @@ pub struct ServerConfig {
     /// Whether signatures of version 2 are accepted.
     pub signature_v2: bool,
     /// How long it goes on serving when it is told to end, where somebody polls whether it is ready.
-    pub balancer_patience: Duration,
+    pub drain_delay: Duration,
     /// The file of keys that seal what objects are encrypted with. Without it only customers' keys encrypt.
     pub master_keys: Option<PathBuf>,
     /// The certificate that S3 is served with; in plain text where there is none.
@@ -95,9 +95,7 @@ impl ServerConfig {
             metrics: args.metrics.or(file.metrics),
             state: args.state.clone().or(file.state).unwrap_or_else(|| PathBuf::from(STATE_USUAL)),
             signature_v2: !args.no_signature_v2 && file.signature_v2.unwrap_or(true),
-            balancer_patience: file
-                .balancer_seconds
-                .map_or(GatewayConfig::default().balancer_patience, Duration::from_secs),
+            drain_delay: file.balancer_seconds.map_or(GatewayConfig::default().drain_delay, Duration::from_secs),
             master_keys: args.master_keys.clone().or(file.master_keys),
             tls: args.tls.config().map_err(|source| FileError::Unreadable { path: ".".into(), source })?.or(file.tls),
             history: args.history.or(file.history),
@@ -144,7 +142,7 @@ mod tests {
         let from_file = settled(&["--config", file]).unwrap();
         assert_eq!(from_file.drives, [home.path().join("a"), PathBuf::from("/b")]);
         assert_eq!((from_file.listen.port(), from_file.signature_v2), (80, false));
-        assert_eq!(from_file.balancer_patience, Duration::from_secs(3));
+        assert_eq!(from_file.drain_delay, Duration::from_secs(3));
         assert_eq!(from_file.master_keys, Some(home.path().join("keys")));
         assert_eq!(from_file.state, Path::new(STATE_USUAL));
         assert_eq!(from_file.metrics.map(|metrics| metrics.port()), Some(81));

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use cairn_cluster::service::{Declined, Failure, Reply};
 use cairn_cluster::{Call, CallError, Class, Keyring, Pool, ServiceId};
 use cairn_core::{ClusterId, Entropy, NodeId};
-use cairn_gateway::SecretSealer;
+use cairn_iam::SecretCipher;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
@@ -78,7 +78,7 @@ impl Doorkeeper {
         let passes = self.passes.lock().unwrap_or_else(PoisonError::into_inner);
         let newest = passes.before().map(|before| {
             let text = zeroize::Zeroizing::new(hex::encode(passes.newest().expose()));
-            let sealed = SecretSealer::new(before.expose()).seal(SEALED_AS, &text, &*self.entropy);
+            let sealed = SecretCipher::new(before.expose()).encrypt(SEALED_AS, &text, &*self.entropy);
             ByteVec::from(sealed.expect("64 letters are no long secret"))
         });
         Accepts { secrets: passes.fingerprints(), newest, problem: None }
@@ -130,7 +130,7 @@ impl Doorkeeper {
 
     fn open(&self, sealed: &[u8]) -> Option<ClusterSecret> {
         let passes = self.passes.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let opened = |secret: &ClusterSecret| SecretSealer::new(secret.expose()).open(SEALED_AS, sealed).ok();
+        let opened = |secret: &ClusterSecret| SecretCipher::new(secret.expose()).decrypt(SEALED_AS, sealed).ok();
         let text = passes.accepted().iter().find_map(opened)?;
         let mut bytes = [0; 32];
         hex::decode_to_slice(&*text, &mut bytes).ok()?;

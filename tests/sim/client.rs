@@ -86,7 +86,7 @@ impl Client {
             request = request.header(name, value);
         }
         request = request.header("content-length", body.len());
-        let answer = self.gateway.answer(request.body(Full::new(body)).unwrap()).await;
+        let answer = self.gateway.handle(request.body(Full::new(body)).unwrap()).await;
         let (head, body) = answer.into_parts();
         match body.collect().await {
             Ok(body) => (head.status.as_u16(), head.headers, body.to_bytes()),

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 700;
 
 /// What each crate may depend on. Arrows run one way; tests and benches may use what they like.
-const ARROWS: [(&str, &[&str]); 14] = [
+const ARROWS: [(&str, &[&str]); 17] = [
     ("cairn-core", &[]),
     ("cairn-loadgen", &["cairn-core"]),
     ("cairn-journal", &["cairn-core"]),
@@ -23,7 +23,32 @@ const ARROWS: [(&str, &[&str]); 14] = [
     ("cairn-lsm", &["cairn-core", "cairn-journal"]),
     ("cairn-metadata", &["cairn-core", "cairn-journal", "cairn-state-machine", "cairn-oplog", "cairn-lsm"]),
     ("cairn-placement", &["cairn-core", "cairn-erasure", "cairn-state-machine", "cairn-metadata"]),
-    ("cairn-gateway", &["cairn-core", "cairn-erasure", "cairn-state-machine", "cairn-metadata", "cairn-placement"]),
+    ("cairn-md5", &[]),
+    ("cairn-iam", &["cairn-core", "cairn-state-machine"]),
+    (
+        "cairn-objects",
+        &[
+            "cairn-core",
+            "cairn-erasure",
+            "cairn-md5",
+            "cairn-state-machine",
+            "cairn-metadata",
+            "cairn-placement",
+            "cairn-iam",
+        ],
+    ),
+    (
+        "cairn-gateway",
+        &[
+            "cairn-core",
+            "cairn-erasure",
+            "cairn-md5",
+            "cairn-state-machine",
+            "cairn-metadata",
+            "cairn-iam",
+            "cairn-objects",
+        ],
+    ),
     ("cairn-repair", &["cairn-core", "cairn-erasure", "cairn-state-machine", "cairn-metadata", "cairn-placement"]),
     ("cairn-harness", &["cairn", "cairn-core", "cairn-journal"]),
 ];
@@ -151,10 +176,10 @@ fn every_call_of_the_administration_is_on_its_page() {
 #[test]
 fn gateway_resolves_bucket_names_only_during_authorization() {
     // CORS rules and website configurations are public.
-    let allowed = ["gateway/src/authority/decision.rs", "gateway/src/cors.rs", "gateway/src/website.rs"];
+    let allowed = ["gateway/src/authz/decision.rs", "gateway/src/web/cors.rs", "gateway/src/web/website.rs"];
     let resolves = |path: &&PathBuf| {
         let text = fs::read_to_string(path).unwrap();
-        path.starts_with(root().join("gateway/src"))
+        ["gateway/src", "gateway/iam", "gateway/objects"].iter().any(|dir| path.starts_with(root().join(dir)))
             && (text.contains("bucket_by_name") || text.contains("BucketNameRow"))
     };
     assert_eq!(files(".rs").iter().filter(resolves).map(|path| shown(path)).collect::<Vec<_>>(), allowed);

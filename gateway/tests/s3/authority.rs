@@ -1,7 +1,7 @@
 //! Who may do what over HTTP: owners, users, the public; lists, policies, and what is kept from the public.
 
 use cairn_core::ClusterId;
-use cairn_gateway::authority::user_id;
+use cairn_iam::user_id;
 
 use crate::support::client::{Answer, Ask, Http};
 use crate::support::signer::Signer;

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use cairn_core::{BucketId, BucketName, ClusterId, ObjectKey};
-use cairn_gateway::authority::{cluster_owner, user_id};
-use cairn_gateway::guard::operations;
+use cairn_gateway::operations;
+use cairn_iam::{cluster_owner, user_id};
 use cairn_metadata::{Client, query};
 use cairn_state_machine::operation::{Conditions, NewContent, VersionChoice};
 use cairn_state_machine::rows::access_key::AccessKeyRow;
@@ -298,10 +298,10 @@ async fn race(server: &Server, name: &str, case: Case, change: Change, timing: T
                 change.await;
                 Ok::<_, Infallible>(Frame::data(body))
             });
-            server.gateway.answer(head.body(StreamBody::new(Box::pin(late))).unwrap()).await
+            server.gateway.handle(head.body(StreamBody::new(Box::pin(late))).unwrap()).await
         }
         // On a single-threaded runtime the log cannot apply the change before the request has been polled.
-        Timing::BeforeCommit => futures::join!(change, server.gateway.answer(head.body(Full::new(body)).unwrap())).1,
+        Timing::BeforeCommit => futures::join!(change, server.gateway.handle(head.body(Full::new(body)).unwrap())).1,
     };
     let (parts, body) = response.into_parts();
     Answer { status: parts.status, headers: parts.headers, body: body.collect().await.unwrap().to_bytes() }
@@ -404,10 +404,10 @@ async fn unfinished_uploads_cannot_exceed_the_quota() {
     let (gateway, second) = (Arc::clone(&server.gateway), head());
     let late = futures::stream::once(async move {
         let never = futures::stream::pending::<Result<Frame<Bytes>, Infallible>>();
-        assert_eq!(gateway.answer(second.body(StreamBody::new(never)).unwrap()).await.status(), 403);
+        assert_eq!(gateway.handle(second.body(StreamBody::new(never)).unwrap()).await.status(), 403);
         Ok::<_, Infallible>(Frame::data(Bytes::from(vec![0; SIZE])))
     });
-    assert_eq!(server.gateway.answer(head().body(StreamBody::new(Box::pin(late))).unwrap()).await.status(), 200);
+    assert_eq!(server.gateway.handle(head().body(StreamBody::new(Box::pin(late))).unwrap()).await.status(), 200);
     http.put("/bucket/k", vec![0; SIZE]).await.ok();
 }
 
@@ -431,7 +431,7 @@ async fn admin_request_fails_if_its_key_is_replaced_during_the_body() {
         Ok::<_, Infallible>(Frame::data(Bytes::from_static(b"{}")))
     });
     let ask = server.http.ask("POST", "/.cairn/v1/users").header("content-length", "2").payload("UNSIGNED-PAYLOAD");
-    let response = server.gateway.answer(ask.signed().0.body(StreamBody::new(Box::pin(late))).unwrap()).await;
+    let response = server.gateway.handle(ask.signed().0.body(StreamBody::new(Box::pin(late))).unwrap()).await;
     assert_eq!(response.status(), 403);
 }
 
@@ -445,7 +445,7 @@ async fn permission_to_list_never_reads_a_private_object() {
         tokio::spawn(async move {
             while !done.load(Ordering::Relaxed) {
                 let request = http::Request::get("/bucket/k").header("host", "localhost");
-                let status = gateway.answer(request.body(Full::<Bytes>::default()).unwrap()).await.status();
+                let status = gateway.handle(request.body(Full::<Bytes>::default()).unwrap()).await.status();
                 assert!(status == 403 || status == 404, "{status}");
                 tokio::task::yield_now().await;
             }

@@ -1,7 +1,7 @@
 //! ACL grants, policy conditions and signatures allow no more than they state.
 
 use cairn_core::ClusterId;
-use cairn_gateway::authority::user_id;
+use cairn_iam::user_id;
 
 use crate::support::client::{Answer, Ask, Http};
 use crate::support::signer::Signer;

@@ -1,7 +1,7 @@
 //! Buckets and listings over HTTP.
 
 use crate::support::{Server, md5};
-use cairn_gateway::bucket::url_encoding;
+use cairn_gateway::url_encoding;
 
 async fn filled(keys: &[&str]) -> Server {
     let server = Server::start().await;

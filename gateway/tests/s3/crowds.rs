@@ -22,7 +22,7 @@ async fn put(server: &Server, key: u32) -> Duration {
     let body = Bytes::from(vec![key as u8; 4096]);
     let ask = server.http.ask("PUT", &format!("/bucket/{key}")).header("content-length", "4096").body(body.clone());
     let (request, began) = (ask.signed().0.body(Full::new(body)).unwrap(), Instant::now());
-    assert_eq!(server.gateway.answer(request).await.status(), 200);
+    assert_eq!(server.gateway.handle(request).await.status(), 200);
     began.elapsed()
 }
 

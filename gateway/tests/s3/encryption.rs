@@ -4,7 +4,8 @@ use std::ops::ControlFlow;
 
 use cairn_core::units::{KIB, MIB};
 use cairn_erasure::testing::bytes_of;
-use cairn_gateway::{GatewayConfig, MasterKeys};
+use cairn_gateway::GatewayConfig;
+use cairn_objects::MasterKeys;
 use cairn_state_machine::{RowSource, Table};
 
 use crate::support::Server;

@@ -66,7 +66,7 @@ async fn costly_policy(server: &Server) -> String {
 /// The sum of the samples whose lines begin with `prefix`.
 fn metric(server: &Server, prefix: &str) -> u64 {
     let mut registry = Registry::default();
-    server.gateway.traffic().register(&mut registry);
+    server.gateway.metrics().register(&mut registry);
     let mut text = String::new();
     prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
     let samples = text.lines().filter(|line| line.starts_with(prefix));

@@ -30,4 +30,3 @@ mod tagging;
 mod upgrades;
 mod versions;
 mod websites;
-mod writing;

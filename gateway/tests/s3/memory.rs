@@ -9,10 +9,10 @@ use cairn_core::{BucketName, DriveId, ObjectKey};
 use cairn_erasure::testing::{DriveFault, bytes_of};
 use cairn_erasure::{CodingPool, StripeReader};
 use cairn_gateway::GatewayConfig;
-use cairn_gateway::budget::MemoryBudget;
-use cairn_gateway::object::read::{ObjectReader, Readable};
 use cairn_metadata::authorship;
 use cairn_metadata::query::{self, LocatedPlace};
+use cairn_objects::budget::MemoryBudget;
+use cairn_objects::{ObjectReader, ReadSource};
 use cairn_state_machine::operation::VersionChoice;
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt};
@@ -89,7 +89,7 @@ async fn what_is_read_before_its_turn_counts_for_whoever_reads() {
     let held = || TOTAL - budget.free();
     let reading = async {
         authorship::sign("reader");
-        let mut read = reader.read(Readable { view, content, cipher: None }, 0..8 * MIB).await.unwrap();
+        let mut read = reader.read(ReadSource { view, content, cipher: None }, 0..8 * MIB).await.unwrap();
         let steps = held();
         while held() == steps {
             read.next().await.expect("it is noticed long before the end").unwrap();

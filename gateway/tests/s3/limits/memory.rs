@@ -11,7 +11,7 @@ use super::{LARGE_BYTES, metric, requests_seen, small_budget, start, until, user
 #[tokio::test(flavor = "multi_thread")]
 async fn bodies_that_have_not_arrived_reserve_no_memory() {
     // A request that has to wait for memory fails, so eviction cannot hide a reservation.
-    let server = start(GatewayConfig { memory_patience: Duration::ZERO, ..small_budget() }).await;
+    let server = start(GatewayConfig { memory_timeout: Duration::ZERO, ..small_budget() }).await;
     let (user, before, mut held) = (user(&server), requests_seen(&server), Vec::new());
     let requests = [("POST", "/open/k?uploadId=1", 3 << 20), ("PUT", "/open/k", 1 << 30), ("PUT", "/open/k", 1 << 20)];
     for (method, target, length) in requests {
@@ -61,7 +61,7 @@ async fn stalled_uploads_do_not_block_the_same_key_at_another_address() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_waits_for_its_own_memory_is_not_evicted() {
-    let server = start(GatewayConfig { memory_patience: Duration::from_secs(4), ..small_budget() }).await;
+    let server = start(GatewayConfig { memory_timeout: Duration::from_secs(4), ..small_budget() }).await;
     let user = user(&server);
     let mut connection = Http2::over(hostile::connect(&server, 0).await, 65_535).await.unwrap();
     let requests: Vec<_> = (0..40).map(|_| connection.send(user.ask("GET", "/open/large"))).collect();

@@ -17,7 +17,8 @@ use cairn_core::units::MIB;
 use cairn_core::{BucketName, ChunkStore as _, ClusterId, DriveId, Geometry, NodeId};
 use cairn_erasure::CodingPool;
 use cairn_erasure::testing::{DriveFault, FaultLog, MemoryDrives};
-use cairn_gateway::{AdminApi, Gateway, GatewayConfig, SecretSealer, Surroundings};
+use cairn_gateway::{AdminApi, Gateway, GatewayConfig, GatewayDeps};
+use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, query};
 use cairn_state_machine::operation::{NewDrive, ProfileChange};
 use cairn_state_machine::rows::config::{BucketConfig, BucketProfile};
@@ -79,9 +80,9 @@ impl Server {
     /// In a cluster where some nodes know no later version of the state machine's function than this.
     pub async fn among(function: u8, drive_count: usize, config: GatewayConfig) -> Self {
         let drives = MemoryDrives::new(drive_count);
-        let sealer = SecretSealer::new(&CLUSTER_SECRET);
+        let sealer = SecretCipher::new(&CLUSTER_SECRET);
         let entropy = SeededEntropy::new(1);
-        let sealed = |id: &str, secret: &str| sealer.seal(id, secret, &*entropy).unwrap().into();
+        let sealed = |id: &str, secret: &str| sealer.encrypt(id, secret, &*entropy).unwrap().into();
         let form = Operation::Form {
             cluster: ClusterId(5),
             node: NODE,
@@ -105,7 +106,7 @@ impl Server {
         let (metadata, kept) = metadata::start(NODE, form, function).await;
         metadata.propose(vec![other]).await.unwrap();
         let faults = Arc::new(FaultLog::default());
-        let surroundings = Surroundings {
+        let surroundings = GatewayDeps {
             cluster: ClusterId(5),
             node: NODE,
             secret: CLUSTER_SECRET,

@@ -1,0 +1,108 @@
+//! Wildcard matching under a step budget.
+//!
+//! One client writes a policy and another chooses the text that it is matched against, so the cost of an evaluation must not be
+//! their product. Every comparison is charged to a budget, and an evaluation that exhausts it denies the request.
+
+/// The budget of one evaluation: a few hundred microseconds. A step is about one byte compared individually. The largest policy of
+/// prefix patterns takes a quarter of this, whatever the key.
+const STEPS_MAX: usize = 100_000;
+
+/// How many bytes count as one step when they are searched, compared or copied in bulk.
+pub const BULK_BYTES_PER_STEP: usize = 16;
+
+/// The remaining steps of one evaluation. Once they are exhausted, its result is meaningless and must be discarded.
+#[derive(Debug)]
+pub struct StepBudget {
+    left: Option<usize>,
+    meter: CostMeter,
+}
+
+/// Receives the number of steps that an evaluation has spent, so that the caller can throttle expensive clients.
+pub type CostMeter = fn(usize);
+
+impl Drop for StepBudget {
+    fn drop(&mut self) {
+        (self.meter)(STEPS_MAX - self.left.unwrap_or(0));
+    }
+}
+
+impl StepBudget {
+    /// A full budget, which reports the spent steps to `meter` when it is dropped.
+    pub fn new(meter: CostMeter) -> Self {
+        Self { left: Some(STEPS_MAX), meter }
+    }
+
+    /// Charges for work. Returns false if the budget does not cover it.
+    pub fn spend(&mut self, steps: usize) -> bool {
+        self.left = self.left.and_then(|left| left.checked_sub(steps));
+        self.left.is_some()
+    }
+
+    /// Whether some work was not done.
+    pub fn is_exhausted(&self) -> bool {
+        self.left.is_none()
+    }
+}
+
+/// Whether a text matches a pattern, in which `*` stands for any characters and `?` for one. False if the steps run out.
+pub fn wildcard_match(pattern: &str, text: &str, steps: &mut StepBudget) -> bool {
+    let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
+    let (mut at, mut read) = (0, 0);
+    // The position after the last star, and the position in the text at which the rest of the pattern is being tried.
+    let mut star: Option<(usize, usize)> = None;
+    while steps.spend(1) {
+        match (pattern.get(at), text.get(read)) {
+            (None, None) => return true,
+            (Some(b'*'), _) if at + 1 == pattern.len() => return true,
+            (Some(b'*'), _) => {
+                at += 1;
+                star = Some((at, read));
+            }
+            (Some(_), None) => return false,
+            (Some(b'?'), Some(_)) => {
+                let continuation = text[read + 1..].iter().take_while(|byte| *byte & 0xC0 == 0x80).count();
+                (at, read) = (at + 1, read + 1 + continuation);
+            }
+            (Some(expected), Some(found)) if expected == found => (at, read) = (at + 1, read + 1),
+            _ => {
+                let Some((after_star, tried)) = star else { return false };
+                let rest = &text[tried + 1..];
+                let skipped = match pattern[after_star] {
+                    b'?' => Some(0),
+                    literal => memchr::memchr(literal, rest),
+                };
+                steps.spend(skipped.unwrap_or(rest.len()) / BULK_BYTES_PER_STEP);
+                let Some(skipped) = skipped else { return false };
+                (at, read) = (after_star, tried + 1 + skipped);
+                star = Some((at, read));
+            }
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn by_definition(pattern: &[char], text: &[char]) -> bool {
+        match pattern {
+            [] => text.is_empty(),
+            ['*', rest @ ..] => (0..=text.len()).any(|skipped| by_definition(rest, &text[skipped..])),
+            [first, rest @ ..] => {
+                text.first().is_some_and(|char| *first == '?' || first == char) && by_definition(rest, &text[1..])
+            }
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(5000))]
+        #[test]
+        fn matching_agrees_with_the_definition(pattern in "[a€ä*?*?]{0,6}", text in "[aa€ä*]{0,7}") {
+            let chars = |text: &str| text.chars().collect::<Vec<_>>();
+            prop_assert_eq!(wildcard_match(&pattern, &text, &mut StepBudget::new(drop)), by_definition(&chars(&pattern), &chars(&text)));
+        }
+    }
+}

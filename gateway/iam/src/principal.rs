@@ -1,0 +1,128 @@
+//! Principals: the authenticated caller of a request, and the user ids that ACLs and policies name.
+
+use std::sync::Arc;
+
+use cairn_core::ClusterId;
+use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::{Row, RowError, RowSource};
+
+pub use cairn_state_machine::rows::owner::cluster_owner;
+
+/// How a user's id is made of its key. Never changed: ids stand in rows.
+const USER_ID_CONTEXT: &str = "cairn 2026-11-21 id of a user";
+
+/// Who asks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Identity {
+    /// Nobody signed.
+    Anonymous,
+    /// Whoever holds an access key.
+    User {
+        /// The user's id, as lists and policies name it.
+        id: String,
+        /// The key that signed.
+        access_key: String,
+        /// Whether it may do everything. All such keys are one user, the owner of the cluster.
+        root: bool,
+    },
+}
+
+impl Identity {
+    /// The id; nobody has none.
+    pub fn id(&self) -> Option<&str> {
+        match self {
+            Self::Anonymous => None,
+            Self::User { id, .. } => Some(id),
+        }
+    }
+
+    /// The access key that signed the request.
+    pub fn access_key(&self) -> Option<&str> {
+        match self {
+            Self::Anonymous => None,
+            Self::User { access_key, .. } => Some(access_key),
+        }
+    }
+
+    /// Whether it may do everything.
+    pub fn is_root(&self) -> bool {
+        matches!(self, Self::User { root: true, .. })
+    }
+}
+
+/// The id of the user who holds a key that is not root.
+pub fn user_id(cluster: ClusterId, access_key: &str) -> String {
+    let named = format!("{cluster}/{access_key}");
+    hex::encode(blake3::derive_key(USER_ID_CONTEXT, named.as_bytes()))
+}
+
+/// Whether a text has the form of a user's id, and not that of a key: these stand in rows from before there were users.
+pub fn is_user_id(text: &str) -> bool {
+    text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// How somebody is called where clients show a name.
+pub fn display_name(id: &str, cluster_owner: &str) -> String {
+    match id.get(..8) {
+        Some(begin) if id != cluster_owner => format!("user-{begin}"),
+        _ => "cairn".to_owned(),
+    }
+}
+
+/// The initiator of an upload that was started by an unsigned request.
+pub const ANONYMOUS: &str = "anonymous";
+
+/// The caller of a request, as authenticated when the request arrived.
+#[derive(Debug, Clone)]
+pub struct Principal {
+    /// The caller.
+    pub identity: Identity,
+    /// The row of the access key that verified the signature.
+    pub key: Option<Arc<AccessKeyRow>>,
+}
+
+/// Why a principal's access key could not be confirmed.
+#[derive(Debug, thiserror::Error)]
+pub enum KeyCheckError {
+    /// The key has been removed or has a different secret.
+    #[error("the access key has been revoked")]
+    Revoked,
+    /// The key's row is unreadable.
+    #[error(transparent)]
+    Rows(#[from] RowError),
+}
+
+impl Principal {
+    /// The caller of an unsigned request.
+    pub const ANONYMOUS: Self = Self { identity: Identity::Anonymous, key: None };
+
+    /// Checks that the access key is unchanged in `rows`.
+    pub fn check_key(&self, rows: &impl RowSource) -> Result<(), KeyCheckError> {
+        let Some(id) = self.identity.access_key() else { return Ok(()) };
+        match AccessKeyRow::get(rows, &id.to_owned())? {
+            Some(row) if self.key.as_deref() == Some(&row) => Ok(()),
+            _ => Err(KeyCheckError::Revoked),
+        }
+    }
+}
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_are_of_one_cluster_and_one_key() {
+        let ids = [
+            cluster_owner(ClusterId(5)),
+            user_id(ClusterId(5), "a"),
+            user_id(ClusterId(5), "b"),
+            user_id(ClusterId(6), "a"),
+        ];
+        for (at, id) in ids.iter().enumerate() {
+            assert_eq!(id.len(), 64);
+            assert!(!ids[..at].contains(id), "{id}");
+        }
+        assert_eq!(ids[1], user_id(ClusterId(5), "a"));
+        assert_eq!(display_name(&ids[0], &ids[0]), "cairn");
+        assert_eq!(display_name(&ids[1], &ids[0]), format!("user-{}", &ids[1][..8]));
+    }
+}

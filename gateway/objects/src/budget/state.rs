@@ -1,0 +1,177 @@
+//! The reservations of one budget and the queue of requests that wait for one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use cairn_core::admission::Source;
+use tokio::sync::oneshot;
+
+use crate::budget::eviction::{self, Candidate, Demand};
+use crate::budget::usage::{Client, Key, Usage};
+use crate::transfer::Transfer;
+
+/// The most clients for which memory is reclaimed in one round. Bounds the time for which the budget is locked.
+const DEMANDS_MAX: usize = 128;
+
+/// A reservation, granted or requested.
+#[derive(Debug)]
+pub struct Claim {
+    pub client: Client,
+    pub bytes: u64,
+    pub transfer: Weak<Transfer>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    claim: Claim,
+    /// When it was granted, or requested if it is still waiting.
+    since: Duration,
+    /// Present while it is waiting.
+    granted: Option<oneshot::Sender<()>>,
+}
+
+/// The waiting requests of one client.
+#[derive(Debug)]
+struct Queue {
+    /// The position in the round robin among clients that hold the same amount.
+    turn: u64,
+    ids: BTreeSet<u64>,
+}
+
+/// The order of service: what the key holds, what the client holds, its turn; then the id of its first waiting request.
+type Rank = (u64, u64, u64, u64);
+
+#[derive(Debug)]
+pub struct State {
+    pub usage: Usage,
+    entries: BTreeMap<u64, Entry>,
+    waiting: BTreeMap<Key, BTreeMap<Option<Source>, Queue>>,
+    /// The next request is within its share and waits for free memory. No other request may overtake it.
+    blocked: bool,
+    sequence: u64,
+    /// Advanced by [`Self::victims`], so that reserving reads no clock.
+    now: Duration,
+}
+
+impl State {
+    pub fn new(total: u64) -> Self {
+        let (entries, waiting) = (BTreeMap::new(), BTreeMap::new());
+        Self { usage: Usage::new(total), entries, waiting, blocked: false, sequence: 0, now: Duration::ZERO }
+    }
+
+    /// Whether a claim can be granted without overtaking a waiting one.
+    pub fn is_available(&self, Claim { client, bytes, .. }: &Claim) -> bool {
+        !self.blocked && !self.waiting.contains_key(&client.key) && self.usage.fits(&client.key, *bytes)
+    }
+
+    /// Grants an available claim and returns its id.
+    pub fn grant(&mut self, claim: Claim) -> u64 {
+        self.usage.take(&claim.client, claim.bytes);
+        self.insert(claim, None)
+    }
+
+    /// Queues a claim and returns its id.
+    pub fn enqueue(&mut self, claim: Claim, granted: oneshot::Sender<()>) -> u64 {
+        let Client { key, source } = claim.client.clone();
+        let id = self.insert(claim, Some(granted));
+        let queues = self.waiting.entry(key).or_default();
+        queues.entry(source).or_insert(Queue { turn: id, ids: [].into() }).ids.insert(id);
+        self.dispatch();
+        id
+    }
+
+    /// Releases a granted claim or withdraws a waiting one.
+    pub fn remove(&mut self, id: u64) {
+        let Entry { claim, granted, .. } = self.entries.remove(&id).expect("a reservation is removed once");
+        match granted {
+            Some(_) => self.dequeue(&claim.client, id, None),
+            None => self.usage.release(&claim.client, claim.bytes),
+        }
+        // Keys that wait for their own share do not slow down the others. Only anonymous requests depend on what is free.
+        let borrowable = self.usage.free > self.usage.total / 2 && !self.waiting.is_empty();
+        if self.blocked || borrowable || self.waiting.contains_key(&claim.client.key) {
+            self.dispatch();
+        }
+    }
+
+    fn insert(&mut self, claim: Claim, granted: Option<oneshot::Sender<()>>) -> u64 {
+        self.sequence += 1;
+        self.entries.insert(self.sequence, Entry { claim, since: self.now, granted });
+        self.sequence
+    }
+
+    fn dequeue(&mut self, client: &Client, id: u64, next_turn: Option<u64>) {
+        let queues = self.waiting.get_mut(&client.key).expect("a waiting claim is queued");
+        let queue = queues.get_mut(&client.source).expect("a waiting claim is queued");
+        queue.ids.remove(&id);
+        queue.turn = next_turn.unwrap_or(queue.turn);
+        if queue.ids.is_empty() {
+            queues.remove(&client.source);
+        }
+        if queues.is_empty() {
+            self.waiting.remove(&client.key);
+        }
+    }
+
+    /// The first waiting request of each client of a key.
+    fn heads(&self, key: &Key) -> impl Iterator<Item = Rank> {
+        let (of_key, mut client) = (self.usage.of_key(key), Client { key: key.clone(), source: None });
+        self.waiting[key].iter().filter_map(move |(&source, queue)| {
+            client.source = source;
+            Some((of_key, self.usage.of_client(&client), queue.turn, *queue.ids.first()?))
+        })
+    }
+
+    /// Grants waiting claims in order, skipping keys that have exhausted their share.
+    fn dispatch(&mut self) {
+        loop {
+            let within_share = |key| {
+                let first = self.heads(key).min()?;
+                (self.entries[&first.3].claim.bytes <= self.usage.allowance(key)).then_some(first)
+            };
+            let next = self.waiting.keys().filter_map(within_share).min();
+            self.blocked = next.is_some_and(|(.., id)| self.entries[&id].claim.bytes > self.usage.free);
+            let Some((.., id)) = next.filter(|_| !self.blocked) else { return };
+            let entry = self.entries.get_mut(&id).expect("a queued claim has an entry");
+            entry.since = self.now;
+            let (client, granted) = (entry.claim.client.clone(), entry.granted.take());
+            self.usage.take(&client, entry.claim.bytes);
+            self.sequence += 1;
+            self.dequeue(&client, id, Some(self.sequence));
+            // A waiter that has just timed out releases the claim by dropping its reservation.
+            granted.expect("a queued claim is waiting").send(()).unwrap_or_default();
+        }
+    }
+
+    /// Advances the time by `interval` and returns the transfers to cancel. After `urgent`, a waiter may evict requests that make
+    /// progress and have held their memory for as long.
+    pub fn victims(&mut self, interval: Duration, urgent: Duration) -> Vec<Arc<Transfer>> {
+        self.now += interval;
+        let mut heads: Vec<Rank> = self.waiting.keys().flat_map(|key| self.heads(key)).collect();
+        heads.sort_unstable();
+        // Most waits end by themselves within one interval.
+        let heads = heads.iter().map(|(.., id)| &self.entries[id]).filter(|entry| self.now - entry.since > interval);
+        let demand = |Entry { claim, since, .. }: &Entry| Demand {
+            client: claim.client.clone(),
+            bytes: claim.bytes,
+            urgent: self.now - *since >= urgent,
+        };
+        let demands: Vec<Demand> = heads.take(DEMANDS_MAX).map(demand).collect();
+        if demands.is_empty() {
+            return Vec::new();
+        }
+        let (mut usage, mut candidates, mut transfers) = (self.usage.clone(), Vec::new(), Vec::new());
+        for Entry { claim, since, .. } in self.entries.values().filter(|entry| entry.granted.is_none()) {
+            let Some(transfer) = claim.transfer.upgrade() else { continue };
+            let slow = transfer.slowness().is_some();
+            if transfer.is_cancelled() {
+                usage.release(&claim.client, claim.bytes);
+            } else if transfer.is_waiting() && (slow || self.now - *since >= urgent) {
+                candidates.push(Candidate { client: claim.client.clone(), bytes: claim.bytes, slow });
+                transfers.push(transfer);
+            }
+        }
+        eviction::plan(usage, &demands, &candidates).into_iter().map(|at| Arc::clone(&transfers[at])).collect()
+    }
+}

@@ -1,0 +1,234 @@
+//! Digests of object data: the MD5 that becomes the ETag, the additional checksums, and their verification.
+
+pub mod combine;
+pub mod lane_scheduler;
+pub(crate) mod stream_hasher;
+
+use cairn_md5::Md5;
+use cairn_state_machine::rows::object::{Checksum, ChecksumKind};
+use sha1::Sha1;
+use sha2::{Digest as _, Sha256, Sha512};
+use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh64::Xxh64;
+
+/// The kinds that are built, with their names in headers.
+const KINDS: [(ChecksumKind, &str, usize); 10] = [
+    (ChecksumKind::Crc32, "crc32", 4),
+    (ChecksumKind::Crc32c, "crc32c", 4),
+    (ChecksumKind::Crc64Nvme, "crc64nvme", 8),
+    (ChecksumKind::Sha1, "sha1", 20),
+    (ChecksumKind::Sha256, "sha256", 32),
+    (ChecksumKind::Md5, "md5", 16),
+    (ChecksumKind::Sha512, "sha512", 64),
+    (ChecksumKind::XxHash64, "xxhash64", 8),
+    (ChecksumKind::XxHash3, "xxhash3", 8),
+    (ChecksumKind::XxHash128, "xxhash128", 16),
+];
+
+/// How a kind is called in `x-amz-checksum-<name>`, and how long its digest is.
+pub fn name_and_length(kind: ChecksumKind) -> (&'static str, usize) {
+    let found = KINDS.iter().find(|(other, ..)| *other == kind);
+    found.map(|(_, name, length)| (*name, *length)).expect("every kind stands in the table")
+}
+
+/// The kind that clients call by this name, in whatever case, and how long its digest is.
+pub fn parse_kind(name: &str) -> Option<(ChecksumKind, usize)> {
+    KINDS.iter().find(|(_, other, _)| other.eq_ignore_ascii_case(name)).map(|(kind, _, length)| (*kind, *length))
+}
+
+/// A running checksum of one kind.
+pub(crate) enum ChecksumHasher {
+    Crc(crc_fast::Digest, usize),
+    Md5(Md5),
+    Sha1(Sha1),
+    Sha256(Sha256),
+    Sha512(Sha512),
+    XxHash64(Xxh64),
+    XxHash3(Box<Xxh3>),
+    XxHash128(Box<Xxh3>),
+}
+
+impl ChecksumHasher {
+    pub(crate) fn new(kind: ChecksumKind) -> Self {
+        match (kind, combine::crc(kind)) {
+            (_, Some(algorithm)) => Self::Crc(crc_fast::Digest::new(algorithm), name_and_length(kind).1),
+            (ChecksumKind::Md5, None) => Self::Md5(Md5::default()),
+            (ChecksumKind::Sha1, None) => Self::Sha1(Sha1::new()),
+            (ChecksumKind::Sha512, None) => Self::Sha512(Sha512::new()),
+            (ChecksumKind::XxHash64, None) => Self::XxHash64(Xxh64::new(0)),
+            (ChecksumKind::XxHash3, None) => Self::XxHash3(Box::default()),
+            (ChecksumKind::XxHash128, None) => Self::XxHash128(Box::default()),
+            (_, None) => Self::Sha256(Sha256::new()),
+        }
+    }
+
+    pub(crate) fn update(&mut self, bytes: &[u8]) {
+        match self {
+            Self::Crc(crc, _) => crc.update(bytes),
+            Self::Md5(md5) => md5.update(bytes),
+            Self::Sha1(sha1) => sha1.update(bytes),
+            Self::Sha256(sha256) => sha256.update(bytes),
+            Self::Sha512(sha512) => sha512.update(bytes),
+            Self::XxHash64(xxhash) => xxhash.update(bytes),
+            Self::XxHash3(xxhash) | Self::XxHash128(xxhash) => xxhash.update(bytes),
+        }
+    }
+
+    pub(crate) fn finish(self) -> Vec<u8> {
+        match self {
+            Self::Crc(crc, length) => crc.finalize().to_be_bytes()[8 - length..].to_vec(),
+            Self::Md5(md5) => md5.finish().to_vec(),
+            Self::Sha1(sha1) => sha1.finalize().to_vec(),
+            Self::Sha256(sha256) => sha256.finalize().to_vec(),
+            Self::Sha512(sha512) => sha512.finalize().to_vec(),
+            Self::XxHash64(xxhash) => xxhash.digest().to_be_bytes().to_vec(),
+            Self::XxHash3(xxhash) => xxhash.digest().to_be_bytes().to_vec(),
+            Self::XxHash128(xxhash) => xxhash.digest128().to_be_bytes().to_vec(),
+        }
+    }
+}
+
+/// Hashes a body as it comes: the MD5 that becomes the ETag, and what the client asked for.
+pub struct BodyHasher {
+    md5: Md5,
+    kind: ChecksumKind,
+    running: ChecksumHasher,
+}
+
+/// What a body turned out to be.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Digests {
+    /// Its MD5.
+    pub md5: [u8; 16],
+    /// Its checksum.
+    pub checksum: (ChecksumKind, Vec<u8>),
+}
+
+impl BodyHasher {
+    /// Computes what these promises need, and a checksum of the default kind where they name none.
+    pub fn new(expected_digests: &ExpectedDigests) -> Self {
+        let kind = expected_digests.kind();
+        Self { md5: Md5::default(), kind, running: ChecksumHasher::new(kind) }
+    }
+
+    /// The next bytes.
+    pub fn update(&mut self, bytes: &[u8]) {
+        self.md5.update(bytes);
+        self.running.update(bytes);
+    }
+
+    /// The end.
+    pub fn finish(self) -> Digests {
+        Digests { md5: self.md5.finish(), checksum: (self.kind, self.running.finish()) }
+    }
+}
+
+impl core::fmt::Debug for BodyHasher {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.write_str("BodyHasher")
+    }
+}
+
+/// The kind that is computed and kept where a client names none: the one that AWS takes, so that every object has a
+/// checksum that newer clients compare when they read it. It costs a thirtieth of the MD5.
+pub const DEFAULT_KIND: ChecksumKind = ChecksumKind::Crc64Nvme;
+
+/// A checksum that a client promised.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ExpectedChecksum {
+    /// It stands in a header.
+    Header(ChecksumKind, Vec<u8>),
+    /// It will stand in a trailer.
+    Trailer(ChecksumKind),
+    /// None will come: the server is to compute it.
+    Computed(ChecksumKind),
+}
+
+impl ExpectedChecksum {
+    /// The algorithm.
+    pub fn kind(&self) -> ChecksumKind {
+        match self {
+            Self::Header(kind, _) | Self::Trailer(kind) | Self::Computed(kind) => *kind,
+        }
+    }
+}
+
+/// What a client said about a body before it sent it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ExpectedDigests {
+    /// The expected MD5.
+    pub md5: Option<[u8; 16]>,
+    /// The expected or requested checksum.
+    pub checksum: Option<ExpectedChecksum>,
+}
+
+impl ExpectedDigests {
+    /// Has this kind computed where the client named none: the parts of an upload have the kind of the upload.
+    pub fn with_default_kind(mut self, kind: ChecksumKind) -> Self {
+        self.checksum.get_or_insert(ExpectedChecksum::Computed(kind));
+        self
+    }
+
+    /// The kind that the client named.
+    pub fn requested_kind(&self) -> Option<ChecksumKind> {
+        self.checksum.as_ref().map(ExpectedChecksum::kind)
+    }
+
+    /// Which checksum is computed.
+    pub fn kind(&self) -> ChecksumKind {
+        self.requested_kind().unwrap_or(DEFAULT_KIND)
+    }
+
+    /// That checksum, of a body that came whole.
+    pub fn checksum(&self, body: &[u8]) -> (ChecksumKind, Vec<u8>) {
+        let kind = self.kind();
+        let mut running = ChecksumHasher::new(kind);
+        running.update(body);
+        (kind, running.finish())
+    }
+
+    /// Whether anything was said at all.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Compares the computed digests with the expected ones, and returns the checksum to store with the object.
+    pub fn verify(&self, digests: &Digests, trailer: Option<&TrailingChecksum>) -> Result<Checksum, ChecksumError> {
+        if self.md5.is_some_and(|expected| expected != digests.md5) {
+            return Err(ChecksumError::Md5Mismatch);
+        }
+        let (kind, computed) = &digests.checksum;
+        assert_eq!(*kind, self.kind(), "the hasher was created for these expected digests");
+        let matches = match &self.checksum {
+            None | Some(ExpectedChecksum::Computed(_)) => true,
+            Some(ExpectedChecksum::Header(_, digest)) => digest == computed,
+            Some(ExpectedChecksum::Trailer(_)) => {
+                trailer.ok_or(ChecksumError::MissingTrailer)?.as_ref().map_err(|error| *error)? == computed
+            }
+        };
+        if !matches {
+            return Err(ChecksumError::Mismatch(*kind));
+        }
+        Ok(Checksum { kind: *kind, digest: computed.clone(), parts: None })
+    }
+}
+
+/// The checksum that followed a body, or the reason why it is unusable.
+pub type TrailingChecksum = Result<Vec<u8>, ChecksumError>;
+
+/// Why a body failed verification.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum ChecksumError {
+    /// The body's MD5 is not the expected one.
+    #[error("the MD5 does not match")]
+    Md5Mismatch,
+    /// The body's checksum is not the expected one.
+    #[error("the {0:?} checksum does not match")]
+    Mismatch(ChecksumKind),
+    /// A trailing checksum was announced and not sent.
+    #[error("the trailing checksum is missing")]
+    MissingTrailer,
+    /// The trailing checksum cannot be decoded.
+    #[error("the trailing {0:?} checksum is malformed")]
+    MalformedTrailer(ChecksumKind),
+}

@@ -1,0 +1,236 @@
+//! Encryption of the ETags and checksums of encrypted objects, so that stored digests cannot confirm a guess of the content.
+//!
+//! | | stored | ETag shown | checksum shown |
+//! |---|---|---|---|
+//! | unencrypted | digest | digest | digest |
+//! | SSE-S3, SSE-KMS | encrypted digest | digest | digest |
+//! | SSE-C | encrypted digest | stored value | digest, if the request has the key |
+//!
+//! The key is derived from the data key, so a copy that shares the data key also shares the stored digests. If the master key
+//! is missing, the stored ETag and no checksum are shown.
+
+use cairn_core::{BucketId, DataKey, ObjectKey};
+use cairn_metadata::query;
+use cairn_state_machine::operation::{Conditions, EtagCondition, VersionChoice};
+use cairn_state_machine::rows::encryption::Encryption;
+use cairn_state_machine::rows::object::{Attributes, Checksum, Etag, ObjectRow, VersionKind};
+use zeroize::Zeroizing;
+
+use crate::encryption::{CustomerKey, KeyManager};
+use crate::error::ObjectError;
+use crate::store::ObjectStore;
+
+/// As many Feistel rounds as FF1 (NIST SP 800-38G) has, which is designed for values as short as a CRC-32.
+const ROUNDS: u8 = 10;
+
+/// A length-preserving permutation of digests. A stream cipher would reuse its keystream, because parts and copies share a
+/// data key and there is no room for a nonce.
+#[derive(Clone)]
+pub struct DigestKey(Zeroizing<[u8; 32]>);
+
+impl core::fmt::Debug for DigestKey {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.write_str("DigestKey(..)")
+    }
+}
+
+impl DigestKey {
+    /// The key for the digests of an object or upload with this data key.
+    pub fn derive(data: &DataKey) -> Self {
+        Self(Zeroizing::new(blake3::derive_key("cairn 2026 digests of encrypted objects v1", data.as_bytes())))
+    }
+
+    /// The stored form of an ETag.
+    pub fn encrypt_etag(&self, mut etag: Etag) -> Etag {
+        self.feistel(b'e', &mut etag.md5, 0..ROUNDS);
+        etag
+    }
+
+    /// The stored form of a checksum.
+    pub fn encrypt_checksum(&self, mut checksum: Checksum) -> Checksum {
+        self.feistel(b'c', &mut checksum.digest, 0..ROUNDS);
+        checksum
+    }
+
+    fn decrypt_etag(&self, mut etag: Etag) -> Etag {
+        self.feistel(b'e', &mut etag.md5, (0..ROUNDS).rev());
+        etag
+    }
+
+    fn decrypt_checksum(&self, mut checksum: Checksum) -> Checksum {
+        self.feistel(b'c', &mut checksum.digest, (0..ROUNDS).rev());
+        checksum
+    }
+
+    /// Each round is its own inverse, so the rounds in reverse order decrypt. A digest has at most 64 bytes.
+    fn feistel(&self, purpose: u8, digest: &mut [u8], rounds: impl Iterator<Item = u8>) {
+        let (left, right) = digest.split_at_mut(digest.len() / 2);
+        for round in rounds {
+            let (source, target) = if round % 2 == 0 { (&*left, &mut *right) } else { (&*right, &mut *left) };
+            let mask = blake3::Hasher::new_keyed(&self.0).update(&[purpose, round]).update(source).finalize();
+            target.iter_mut().zip(mask.as_bytes()).for_each(|(byte, mask)| *byte ^= mask);
+        }
+    }
+}
+
+/// Converts between the stored digests of one object or upload and those that a client sees.
+#[derive(Debug, Clone)]
+pub enum DigestView {
+    /// The object is not encrypted.
+    Plain,
+    /// SSE-S3 or SSE-KMS.
+    Server(DigestKey),
+    /// SSE-C, with the customer's key.
+    Customer(DigestKey),
+    /// The data key is not available.
+    KeyUnavailable,
+}
+
+impl DigestView {
+    /// The view of an object with this encryption, for a request that has this data key.
+    pub fn new(encryption: Option<&Encryption>, data: Option<&DataKey>) -> Self {
+        match (encryption, data) {
+            (None, _) => Self::Plain,
+            (Some(_), None) => Self::KeyUnavailable,
+            (Some(Encryption { master: Some(_), .. }), Some(data)) => Self::Server(DigestKey::derive(data)),
+            (Some(_), Some(data)) => Self::Customer(DigestKey::derive(data)),
+        }
+    }
+
+    /// The ETag that is shown for a stored one.
+    pub fn etag(&self, stored: Etag) -> Etag {
+        match self {
+            Self::Server(key) => key.decrypt_etag(stored),
+            Self::Plain | Self::Customer(_) | Self::KeyUnavailable => stored,
+        }
+    }
+
+    /// The checksum that is shown for a stored one.
+    pub fn checksum(&self, stored: Option<Checksum>) -> Option<Checksum> {
+        match self {
+            Self::Plain => stored,
+            Self::Server(key) | Self::Customer(key) => stored.map(|stored| key.decrypt_checksum(stored)),
+            Self::KeyUnavailable => None,
+        }
+    }
+
+    /// Replaces the stored digests of an object with those that are shown.
+    pub fn reveal(&self, attributes: &mut Attributes) {
+        attributes.etag = self.etag(attributes.etag);
+        attributes.checksum = self.checksum(attributes.checksum.take());
+    }
+
+    /// The inverse of [`Self::etag`] and [`Self::checksum`].
+    pub fn stored(&self, etag: Etag, checksum: Option<Checksum>) -> (Etag, Option<Checksum>) {
+        match self {
+            Self::Plain => (etag, checksum),
+            Self::Server(key) => (key.encrypt_etag(etag), checksum.map(|sum| key.encrypt_checksum(sum))),
+            Self::Customer(key) => (etag, checksum.map(|sum| key.encrypt_checksum(sum))),
+            Self::KeyUnavailable => (etag, None),
+        }
+    }
+}
+
+impl KeyManager {
+    /// The view for a request that sent this customer key, if any. It does not validate the request: a missing or wrong key
+    /// gives [`DigestView::KeyUnavailable`].
+    pub fn digest_view(&self, encryption: Option<&Encryption>, sent: Option<&CustomerKey>) -> DigestView {
+        let data = encryption.and_then(|encryption| {
+            let key = match &encryption.master {
+                Some(name) => &self.masters.named(name)?.wrapping,
+                None => &sent?.wrapping,
+            };
+            key.unwrap_key(&encryption.sealed)
+        });
+        DigestView::new(encryption, data.as_ref())
+    }
+
+    /// The ETag that is shown for an object. It never depends on a customer key.
+    pub fn visible_etag(&self, attributes: &Attributes) -> Etag {
+        self.digest_view(attributes.encryption.as_ref(), None).etag(attributes.etag)
+    }
+
+    /// Prepares a row for a listing, which shows the ETag and only the kind of the checksum.
+    pub fn reveal_etag(&self, row: &mut ObjectRow) {
+        if let VersionKind::Object { attributes, .. } = &mut row.kind {
+            attributes.etag = self.visible_etag(attributes);
+        }
+    }
+
+    /// Translates the ETags in the conditions of a write into the stored ETag of the `current` version. `encrypts` says whether
+    /// the write creates an encrypted object.
+    ///
+    /// The state machine compares stored values, and the log must not receive the MD5 of encrypted content, not even that of an
+    /// older version. So the condition is evaluated here, and the state machine checks that the content is still the same.
+    fn stored_conditions(
+        &self,
+        mut conditions: Conditions,
+        current: Option<&Attributes>,
+        encrypts: bool,
+    ) -> Conditions {
+        let matching = |tags: &[Etag]| current.filter(|current| tags.contains(&self.visible_etag(current)));
+        let only = |version: Option<&Attributes>| Some(EtagCondition::OneOf(Vec::from_iter(version.map(|it| it.etag))));
+        if let Some(EtagCondition::OneOf(tags)) = &conditions.if_match {
+            conditions.if_match = only(matching(tags));
+        }
+        let involves_encryption = encrypts || current.is_some_and(|current| current.encryption.is_some());
+        if involves_encryption && let Some(EtagCondition::OneOf(tags)) = &conditions.if_none_match {
+            let matches = matching(tags).is_some();
+            conditions.if_none_match = (matches || current.is_none()).then_some(EtagCondition::Any);
+            if conditions.if_none_match.is_none() && conditions.if_match != only(None) {
+                conditions.if_match = only(current);
+            }
+        }
+        conditions
+    }
+}
+
+impl ObjectStore {
+    /// Translates the conditions of a write to a version into what the state machine compares. Every write with client
+    /// conditions must pass them through here. It reads the rows only if they name an ETag.
+    pub async fn stored_conditions(
+        &self,
+        conditions: Conditions,
+        (bucket, key, version): (BucketId, &ObjectKey, VersionChoice),
+        encrypts: bool,
+    ) -> Result<Conditions, ObjectError> {
+        let names_tags = |condition: &Option<EtagCondition>| matches!(condition, Some(EtagCondition::OneOf(_)));
+        if !names_tags(&conditions.if_match) && !names_tags(&conditions.if_none_match) {
+            return Ok(conditions);
+        }
+        let row = query::version(&self.stripes.client.read().await?, bucket, key, version)?;
+        let current = row.as_ref().and_then(ObjectRow::object).map(|(attributes, _)| attributes);
+        Ok(self.data_keys.stored_conditions(conditions, current, encrypts))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_state_machine::rows::object::ChecksumKind;
+
+    use super::*;
+
+    fn key(byte: u8) -> DigestKey {
+        DigestKey::derive(&DataKey::from_bytes(&[byte; 32]).unwrap())
+    }
+
+    #[test]
+    fn digests_of_every_length_round_trip_and_depend_on_the_key() {
+        for length in [4, 8, 16, 20, 32, 64] {
+            let checksum = Checksum { kind: ChecksumKind::Sha512, digest: vec![0; length], parts: None };
+            let stored = key(1).encrypt_checksum(checksum.clone());
+            assert!(stored.digest.chunks(length / 2).all(|half| half.iter().any(|byte| *byte != 0)), "{length}");
+            assert_ne!(stored, key(2).encrypt_checksum(checksum.clone()));
+            assert_eq!(key(1).decrypt_checksum(stored), checksum);
+        }
+    }
+
+    #[test]
+    fn stored_etag_format_is_stable() {
+        // Computed independently from the description in docs/formats/sealed-secret.md.
+        assert_eq!(
+            key(1).encrypt_etag(Etag { md5: [0; 16], parts: None }).to_string(),
+            "6eb09efd3fc6e79dbee5b0bf52b2cdbb"
+        );
+    }
+}

@@ -1,0 +1,184 @@
+//! The error type of the object store. Each variant tells the caller what it can do.
+
+use std::error::Error;
+
+use cairn_core::WallTime;
+use cairn_erasure::{ReadStripeError, WriteStripeError};
+use cairn_metadata::{ProposeError, ReadError};
+use cairn_placement::PlaceError;
+use cairn_state_machine::{Refusal, RowError};
+
+use crate::budget::OutOfMemory;
+use crate::checksum::ChecksumError;
+use crate::encryption::EncryptionError;
+
+/// An error of the caller's own type.
+pub type BoxError = Box<dyn Error + Send + Sync>;
+
+/// Why an operation on an object failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ObjectError {
+    /// The bucket does not exist.
+    #[error("no such bucket")]
+    NoSuchBucket,
+    /// The key does not exist.
+    #[error("no such key")]
+    NoSuchKey,
+    /// The version does not exist.
+    #[error("no such version")]
+    NoSuchVersion,
+    /// The selected version is a delete marker.
+    #[error("the version is a delete marker")]
+    DeleteMarker {
+        /// The marker's version id.
+        version_id: String,
+        /// The marker's modification time, if the caller selected it by its version id.
+        named: Option<WallTime>,
+    },
+    /// A condition of the request is false.
+    #[error("precondition failed")]
+    PreconditionFailed,
+    /// The request conflicts with the state of the bucket, for example with an object lock or a quota.
+    #[error("{0}")]
+    Rejected(Refusal),
+    /// The body is incomplete or too long.
+    #[error(transparent)]
+    Upload(#[from] UploadError),
+    /// The body does not have the expected digest.
+    #[error(transparent)]
+    Checksum(#[from] ChecksumError),
+    /// The encryption parameters are invalid for this object or this server.
+    #[error(transparent)]
+    Encryption(#[from] EncryptionError),
+    /// The caller's [`Reauthorize`](cairn_objects::destination::Reauthorize) failed with this error.
+    #[error("authorization failed: {0}")]
+    Unauthorized(BoxError),
+    /// The server is overloaded. Nothing was changed, and the request can be retried.
+    #[error("the server is overloaded")]
+    Busy,
+    /// The operation may or may not have been committed.
+    #[error("the outcome is unknown: {0}")]
+    Unknown(String),
+    /// The metadata service is temporarily unavailable.
+    #[error("metadata is not available: {0}")]
+    Unavailable(String),
+    /// Metadata is read-only until an operator intervenes. The message is meant for the client.
+    #[error("{0}")]
+    ReadOnly(String),
+    /// Too few drives accept writes for the redundancy of the profile (invariant 9).
+    #[error("too few drives accept writes")]
+    TooFewDrives(#[source] Option<WriteStripeError>),
+    /// The drives are full.
+    #[error("drives are full")]
+    Full,
+    /// Stored data is temporarily unreadable, or lost.
+    #[error("object data cannot be read")]
+    Unreadable(#[from] ReadStripeError),
+    /// This node lacks the master key that wraps the object's data key. No data is lost if the key is restored.
+    #[error("master key {name:?} is missing, or a different key has that name")]
+    NoMasterKey {
+        /// The name of the master key.
+        name: String,
+    },
+    /// Metadata rows are unreadable or inconsistent.
+    #[error("metadata rows cannot be read")]
+    Rows(#[from] RowError),
+    /// The state machine refused the operation. Unless the caller expects this refusal and retries, it is a bug.
+    #[error("the state machine refused: {0}")]
+    Refused(Refusal),
+}
+
+/// Why the body of an upload could not be received.
+#[derive(Debug, thiserror::Error)]
+pub enum UploadError {
+    /// The body is shorter than its declared length.
+    #[error("the body ended early")]
+    Incomplete,
+    /// The body is longer than its declared length.
+    #[error("the body is longer than declared")]
+    Overlong,
+    /// The declared length exceeds the limit for one upload.
+    #[error("the body is too large")]
+    TooLarge,
+    /// The caller's stream returned this error.
+    #[error("{0}")]
+    Stream(BoxError),
+}
+
+impl ObjectError {
+    /// Whether the error is the server's, and should be logged for the operator.
+    pub fn needs_operator(&self) -> bool {
+        matches!(
+            self,
+            Self::TooFewDrives(_)
+                | Self::Unreadable(_)
+                | Self::NoMasterKey { .. }
+                | Self::Rows(_)
+                | Self::Refused(_)
+                | Self::Unknown(_)
+        )
+    }
+}
+
+impl From<Refusal> for ObjectError {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::NoSuchBucket => Self::NoSuchBucket,
+            Refusal::NoSuchKey => Self::NoSuchKey,
+            Refusal::NoSuchVersion => Self::NoSuchVersion,
+            Refusal::PreconditionFailed => Self::PreconditionFailed,
+            Refusal::InsufficientCapacity => Self::Full,
+            Refusal::Marker
+            | Refusal::Locked
+            | Refusal::NoLock
+            | Refusal::VersioningRequired
+            | Refusal::QuotaExceeded { .. }
+            | Refusal::TooManyBuckets { .. }
+            | Refusal::NoSuchUpload
+            | Refusal::BucketNotEmpty
+            | Refusal::BucketExists { .. } => Self::Rejected(refusal),
+            // The write lost its session or its drives. A retry gets new ones.
+            Refusal::SessionEnded | Refusal::StaleWrite | Refusal::PlaceAnew { .. } => Self::Busy,
+            other => Self::Refused(other),
+        }
+    }
+}
+
+impl From<OutOfMemory> for ObjectError {
+    fn from(_: OutOfMemory) -> Self {
+        Self::Busy
+    }
+}
+
+impl From<ProposeError> for ObjectError {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::Unavailable(reason) => Self::Unknown(reason),
+            ProposeError::Overloaded | ProposeError::SessionEnded(_) => Self::Busy,
+            ProposeError::Closed | ProposeError::NotYet { .. } => Self::Unavailable(error.to_string()),
+            ProposeError::ReadOnly(covered) => Self::ReadOnly(covered.to_string()),
+            ProposeError::Refused(refusal) => refusal.into(),
+            ProposeError::TooLarge { .. } => Self::Refused(Refusal::TooLarge),
+        }
+    }
+}
+
+impl From<PlaceError> for ObjectError {
+    fn from(error: PlaceError) -> Self {
+        match error {
+            PlaceError::Busy => Self::Busy,
+            PlaceError::TooFewDrives(cause) => Self::TooFewDrives(cause),
+            PlaceError::Full => Self::Full,
+            PlaceError::Unreadable(error) => Self::Unreadable(error),
+            PlaceError::Rows(error) => Self::Rows(error),
+            PlaceError::Propose(error) => error.into(),
+            PlaceError::Refused(refusal) => refusal.into(),
+        }
+    }
+}
+
+impl From<ReadError> for ObjectError {
+    fn from(error: ReadError) -> Self {
+        Self::Unavailable(error.to_string())
+    }
+}

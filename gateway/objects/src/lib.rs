@@ -1,0 +1,41 @@
+//! The object data path, independent of any protocol. Start with [`ObjectStore`].
+//!
+//! ```text
+//! put:  UploadBody (counted, hashed) -+-> up to 1 MiB: packer, many objects per stripe -+-> stripes -> commit
+//!                                     +-> larger: one stripe per extent ----------------+
+//! get:  lookup::find -> ObjectVersion -> read (every block verified, then decrypted) -> ObjectBody
+//! copy: commit the extents of the source again, or rewrite them if the profile or the encryption differs
+//! ```
+//!
+//! [`budget`], [`transfer`] and [`throttle`] limit the memory and time that each client may use (ADR 0056).
+
+pub mod budget;
+pub mod checksum;
+mod destination;
+pub mod encryption;
+mod error;
+mod in_flight;
+mod large;
+pub mod lookup;
+mod manifest;
+mod outcome;
+mod packer;
+mod read;
+pub mod rewrite;
+mod run_to_completion;
+mod store;
+pub mod throttle;
+pub mod transfer;
+mod upload;
+mod write;
+
+pub use destination::{Destination, NewEntry, Reauthorize};
+pub use encryption::keys::{MasterKeys, MasterKeysError};
+pub use error::{BoxError, ObjectError, UploadError};
+pub use lookup::{ObjectVersion, format_version_id};
+pub use manifest::{PendingManifest, UploadRef};
+pub use outcome::last_or_first_refusal;
+pub use read::{ObjectBody, ObjectReader, ObjectStream, ReadAborted, ReadSource};
+pub use store::{ObjectStore, StoreConfig};
+pub use upload::{ByteStream, FinishedUpload, TrailerSource, UploadBody};
+pub use write::Stored;

@@ -1,0 +1,156 @@
+//! [`ObjectStore`], the entry point for reading and writing object data.
+
+use core::ops::Range;
+use std::sync::Arc;
+
+use cairn_core::units::EXTENT_BYTES_MAX;
+use cairn_core::{Clock, Drives, Entropy};
+use cairn_erasure::{CodingPool, Faults, StripeReader};
+use cairn_metadata::Client;
+use cairn_placement::Stripes;
+use cairn_state_machine::Outcome;
+use cairn_state_machine::operation::NewContent;
+use cairn_state_machine::rows::object::{Checksum, ChecksumKind, Etag};
+use futures::TryStreamExt;
+use futures::future::BoxFuture;
+
+use crate::budget::MemoryBudget;
+use crate::checksum::ChecksumHasher;
+use crate::checksum::lane_scheduler::LaneScheduler;
+use crate::destination::{Destination, EntryBuilder, NewEntry, Reauthorize};
+use crate::encryption::KeyManager;
+use crate::encryption::keys::MasterKeys;
+use crate::error::ObjectError;
+use crate::in_flight::InFlight;
+use crate::large::EXTENT_BYTES_MIN;
+use crate::packer::Packer;
+use crate::read::{ObjectBody, ObjectReader, ReadSource};
+use crate::upload::UploadBody;
+use crate::write::{self, Stored};
+
+/// The settings of an [`ObjectStore`].
+#[derive(Debug)]
+pub struct StoreConfig {
+    /// The memory for data that is being read.
+    pub read_budget: MemoryBudget,
+    /// The memory for data that is being written.
+    pub write_budget: MemoryBudget,
+    /// The largest extent of an object that is not packed.
+    pub extent_bytes_max: u64,
+    /// The keys that wrap data keys for server-managed encryption.
+    pub master_keys: MasterKeys,
+}
+
+/// Reads and writes object data. The caller authorizes each request.
+#[derive(Debug)]
+pub struct ObjectStore {
+    pub(crate) stripes: Arc<Stripes>,
+    pub(crate) packer: Packer,
+    pub(crate) write_budget: MemoryBudget,
+    pub(crate) hashing: LaneScheduler,
+    pub(crate) extent_bytes_max: u64,
+    pub(crate) data_keys: KeyManager,
+    pub(crate) in_flight: InFlight,
+    reader: ObjectReader,
+}
+
+impl ObjectStore {
+    /// Creates a store and starts its packer, so it must be called on a Tokio runtime. Chunks that a read finds missing or damaged
+    /// are reported to `faults`.
+    pub fn start(
+        config: StoreConfig,
+        client: Client,
+        drives: Arc<Drives>,
+        pool: CodingPool,
+        faults: Arc<dyn Faults>,
+        clock: Arc<dyn Clock>,
+        entropy: Arc<dyn Entropy>,
+    ) -> Self {
+        let reader = StripeReader::new(Arc::clone(&drives), pool.clone(), faults);
+        let stripes = Arc::new(Stripes::new(client.clone(), drives, pool.clone(), reader.clone(), clock));
+        Self {
+            packer: Packer::start(Arc::clone(&stripes)),
+            stripes,
+            write_budget: config.write_budget,
+            hashing: LaneScheduler::new(pool.clone()),
+            extent_bytes_max: config.extent_bytes_max.clamp(EXTENT_BYTES_MIN, EXTENT_BYTES_MAX),
+            data_keys: KeyManager::new(config.master_keys, entropy),
+            in_flight: InFlight::default(),
+            reader: ObjectReader { client, stripes: reader, pool, budget: config.read_budget },
+        }
+    }
+
+    /// Stores and commits a body. `entry` builds the object or part from the body's size, ETag and checksum.
+    pub fn put<'a>(
+        &'a self,
+        authorization: &'a mut dyn Reauthorize,
+        body: UploadBody,
+        to: Destination,
+        entry: impl FnOnce(u64, Etag, Option<Checksum>) -> NewEntry + Clone + Send + Sync + 'static,
+    ) -> BoxFuture<'a, Result<Stored, ObjectError>> {
+        self.put_boxed(
+            authorization,
+            body,
+            to,
+            Arc::new(move |size, etag, checksum| entry.clone()(size, etag, checksum)),
+        )
+    }
+
+    /// Not generic, so that the write path is compiled once, in this crate.
+    fn put_boxed<'a>(
+        &'a self,
+        authorization: &'a mut dyn Reauthorize,
+        body: UploadBody,
+        to: Destination,
+        entry: EntryBuilder,
+    ) -> BoxFuture<'a, Result<Stored, ObjectError>> {
+        Box::pin(write::store(self, authorization, body, to, entry))
+    }
+
+    /// Commits an object or part whose data is already stored, such as a copy. A refusal is returned as an outcome.
+    pub async fn commit(
+        &self,
+        authorization: &mut dyn Reauthorize,
+        to: Destination,
+        entry: NewEntry,
+        content: NewContent,
+    ) -> Result<Outcome, ObjectError> {
+        write::commit(self, authorization, to, entry, content).await
+    }
+
+    /// Reads a range that lies within the object. The first bytes are read before this returns.
+    pub async fn read(&self, source: ReadSource, range: Range<u64>) -> Result<ObjectBody, ObjectError> {
+        self.reader.read(source, range).await
+    }
+
+    /// Reads a range and computes its checksum.
+    pub async fn compute_checksum(
+        &self,
+        source: ReadSource,
+        range: Range<u64>,
+        kind: ChecksumKind,
+    ) -> Result<Checksum, ObjectError> {
+        let mut body = self.read(source, range).await?;
+        let mut hasher = ChecksumHasher::new(kind);
+        // The reader has already logged the cause of an error.
+        while let Some(bytes) = body.try_next().await.map_err(|error| ObjectError::Unavailable(error.to_string()))? {
+            let length = bytes.len();
+            let hash = move || {
+                hasher.update(&bytes);
+                hasher
+            };
+            hasher = self.pool().run(length, hash).await;
+        }
+        Ok(Checksum { kind, digest: hasher.finish(), parts: None })
+    }
+
+    /// Generates, wraps and unwraps data keys.
+    pub fn keys(&self) -> &KeyManager {
+        &self.data_keys
+    }
+
+    /// The thread pool for CPU-intensive work on object data.
+    pub fn pool(&self) -> &CodingPool {
+        &self.stripes.pool
+    }
+}

@@ -1,0 +1,290 @@
+//! The progress of one request's bodies, in both directions, and the means to cancel it.
+//!
+//! A request only sets a flag and counts bytes; it reads no clock and registers no timer. The watchdog of the listener samples
+//! every transfer a few times per second, so a timeout also fires when nothing polls the body, as on an HTTP/2 stream whose
+//! window is closed.
+//!
+//! The **lag** of a transfer grows with the time that the server waits for the client, and shrinks by the time that the
+//! transferred bytes would take at a given rate. It never falls below zero, so a fast start earns no credit for a later stall.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
+use std::time::Duration;
+
+use cairn_core::admission::{Activity, Occupant, Source};
+use cairn_core::units::KIB;
+use futures::future::AbortHandle;
+use futures::task::AtomicWaker;
+
+use crate::throttle::SourceThrottle;
+
+/// How much of a request body is received before memory is reserved for it. Like the connection's own buffers, this is bounded
+/// by the number of requests and not by a budget.
+pub const UNRESERVED_BYTES: u64 = 64 * KIB;
+
+/// Bytes per second below which a transfer times out, even on an idle server.
+const RATE_MIN: u64 = KIB;
+
+/// Bytes per second below which a transfer is slow: it is evicted first when another client needs what it holds.
+const RATE_SLOW: u64 = 64 * KIB;
+
+/// The lag behind [`RATE_SLOW`] at which a transfer counts as slow. Longer than a few TCP retransmissions.
+const SLOW_LAG_MIN: Duration = Duration::from_secs(2);
+
+/// Bounds the lag behind [`RATE_SLOW`], so that a transfer that speeds up soon stops counting as slow.
+const SLOW_LAG_MAX: Duration = Duration::from_secs(30);
+
+/// How long a cancelled response may keep its buffers before its whole connection is closed.
+const CANCEL_GRACE: Duration = Duration::from_secs(1);
+
+/// The policy steps from which a request is expensive: a few times the cost of an ordinary request.
+const EXPENSIVE_STEPS: u64 = 16_000;
+
+/// The policy steps that a request may take each time it has passed the throttle.
+const STEPS_PER_PASS: u64 = 100_000;
+
+tokio::task_local! {
+    static CURRENT: Arc<Transfer>;
+}
+
+/// Runs the handler of a request with its transfer as the [current] one.
+pub fn scope<F: Future>(transfer: Arc<Transfer>, handler: F) -> impl Future<Output = F::Output> {
+    CURRENT.scope(transfer, handler)
+}
+
+/// The transfer of the request that this task is handling.
+pub fn current() -> Option<Arc<Transfer>> {
+    CURRENT.try_with(Arc::clone).ok()
+}
+
+/// Charges the current request, if there is one, for policy steps. An expensive request [throttles](crate::throttle) its source.
+pub fn charge(steps: usize) {
+    let charged = CURRENT.try_with(|transfer| {
+        if transfer.steps.fetch_add(steps as u64, Relaxed) + steps as u64 >= EXPENSIVE_STEPS
+            && let Some(throttle) = &transfer.throttle
+        {
+            throttle.engage();
+        }
+    });
+    charged.unwrap_or_default();
+}
+
+/// Lets other work go first if the source of the current request is throttled. Called before a policy is evaluated.
+pub async fn pace() {
+    if let Ok(Some(throttle)) = CURRENT.try_with(|transfer| transfer.throttle.clone()) {
+        throttle.pass().await;
+    }
+}
+
+/// Like [`pace`], between the evaluations of one request. The request holds memory and a metadata view, so the wait counts as a wait
+/// for the client: it can time out or be evicted. Returns false if that has happened.
+pub async fn pace_between_evaluations() -> bool {
+    let Some(transfer) = current().filter(|transfer| transfer.steps.load(Relaxed) >= STEPS_PER_PASS) else {
+        return true;
+    };
+    transfer.steps.store(0, Relaxed);
+    transfer.set_waiting(true);
+    pace().await;
+    transfer.set_waiting(false);
+    !transfer.is_cancelled()
+}
+
+/// One request and its response. The default has no connection, and therefore no timeouts.
+#[derive(Debug, Default)]
+pub struct Transfer {
+    source: Option<Source>,
+    /// Ends the HTTP/2 stream or the HTTP/1 connection.
+    task: Option<AbortHandle>,
+    throttle: Option<Arc<SourceThrottle>>,
+    steps: AtomicU64,
+    waiting: AtomicBool,
+    bytes: AtomicU64,
+    cancelled: AtomicBool,
+    /// The reader of the request body.
+    reader: AtomicWaker,
+    sampled: Mutex<Sampled>,
+}
+
+#[derive(Debug, Default)]
+struct Sampled {
+    responding: bool,
+    bytes: u64,
+    lag: Duration,
+    slow_lag: Duration,
+    since_cancel: Duration,
+}
+
+/// What sampling a transfer has found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// Nothing to do.
+    Continue,
+    /// The request body timed out, and its reader gets an error.
+    RequestTimedOut,
+    /// The response timed out, and its stream or connection was ended.
+    ResponseTimedOut,
+    /// Cancelling had no effect: HTTP/2 has queued the last frame, which only closing the connection releases.
+    Stuck,
+}
+
+impl Transfer {
+    /// The transfer of a request from `source`, which is served by `task`.
+    pub fn new(source: Source, task: AbortHandle, throttle: Arc<SourceThrottle>) -> Self {
+        Self { source: Some(source), task: Some(task), throttle: Some(throttle), ..Self::default() }
+    }
+
+    /// Where the request comes from.
+    pub fn source(&self) -> Option<Source> {
+        self.source
+    }
+
+    /// Records whether the server is waiting for the client.
+    pub fn set_waiting(&self, waiting: bool) {
+        self.waiting.store(waiting, Relaxed);
+    }
+
+    /// Whether the server is waiting for the client.
+    pub fn is_waiting(&self) -> bool {
+        self.waiting.load(Relaxed)
+    }
+
+    /// Records that the request body is pending. Returns false if the transfer is cancelled; otherwise `waker` is woken when it is.
+    pub fn wait_for_body(&self, waker: &Waker) -> bool {
+        self.set_waiting(true);
+        self.reader.register(waker);
+        !self.is_cancelled()
+    }
+
+    /// Counts bytes that were received or sent.
+    pub fn advance(&self, bytes: usize) {
+        self.bytes.fetch_add(bytes as u64, Relaxed);
+    }
+
+    /// The bytes received and sent so far.
+    pub fn bytes(&self) -> u64 {
+        self.bytes.load(Relaxed)
+    }
+
+    /// Starts the response. It has a timeout of its own, so that a client is told that its request timed out.
+    pub fn begin_response(&self) {
+        let mut sampled = self.sampled();
+        *sampled = Sampled { responding: true, bytes: self.bytes(), ..Sampled::default() };
+        self.cancelled.store(false, Relaxed);
+        self.set_waiting(true);
+    }
+
+    /// Fails the request body, or ends the response if that has begun.
+    pub fn cancel(&self) {
+        self.cancel_locked(&self.sampled());
+    }
+
+    /// Whether it has been cancelled.
+    pub fn is_cancelled(&self) -> bool {
+        self.cancelled.load(Relaxed)
+    }
+
+    /// How far the client is behind, if it is slow.
+    pub fn slowness(&self) -> Option<Duration> {
+        Some(self.sampled().slow_lag).filter(|lag| *lag >= SLOW_LAG_MIN)
+    }
+
+    /// Accounts for the last `interval`, and cancels the transfer if its lag behind the minimum rate has reached `timeout`.
+    pub fn sample(&self, interval: Duration, timeout: Duration) -> Verdict {
+        let mut sampled = self.sampled();
+        if self.is_cancelled() && sampled.responding {
+            sampled.since_cancel += interval;
+            return if sampled.since_cancel > CANCEL_GRACE { Verdict::Stuck } else { Verdict::Continue };
+        }
+        let waited = if self.is_waiting() { interval } else { Duration::ZERO };
+        let moved = self.bytes() - sampled.bytes;
+        let lag = |lag: Duration, rate| (lag + waited).saturating_sub(Duration::from_micros(moved * 1_000_000 / rate));
+        sampled.bytes += moved;
+        sampled.lag = lag(sampled.lag, RATE_MIN);
+        sampled.slow_lag = lag(sampled.slow_lag, RATE_SLOW).min(SLOW_LAG_MAX);
+        if sampled.lag < timeout || self.is_cancelled() {
+            return Verdict::Continue;
+        }
+        self.cancel_locked(&sampled);
+        if sampled.responding { Verdict::ResponseTimedOut } else { Verdict::RequestTimedOut }
+    }
+
+    fn cancel_locked(&self, sampled: &Sampled) {
+        self.cancelled.store(true, Relaxed);
+        match &self.task {
+            Some(task) if sampled.responding => task.abort(),
+            _ => self.reader.wake(),
+        }
+    }
+
+    fn sampled(&self) -> MutexGuard<'_, Sampled> {
+        self.sampled.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The occupant of a slot for an HTTP/2 stream.
+#[derive(Debug)]
+pub struct StreamOccupant(pub Arc<Transfer>);
+
+impl Occupant for StreamOccupant {
+    fn activity(&self) -> Activity {
+        self.0.slowness().map_or(Activity::Busy, Activity::Slow)
+    }
+
+    fn evict(&self) {
+        // The stream ends without a response, whatever it is doing.
+        let mut sampled = self.0.sampled();
+        sampled.responding = true;
+        self.0.cancel_locked(&sampled);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[tokio::test]
+    async fn a_cancelled_request_stops_evaluating_policies() {
+        let transfer = Arc::new(Transfer::default());
+        let evaluate = async || {
+            charge(STEPS_PER_PASS as usize);
+            pace_between_evaluations().await
+        };
+        assert!(scope(Arc::clone(&transfer), evaluate()).await);
+        transfer.cancel();
+        assert!(!scope(transfer, evaluate()).await);
+    }
+
+    /// The number of seconds, at most 1,000, after which a client that sends at this rate times out.
+    fn seconds_until_timeout(transfer: &Transfer, bytes_per_second: usize) -> Option<u32> {
+        transfer.set_waiting(true);
+        (1..=1000).find(|_| {
+            transfer.advance(bytes_per_second);
+            transfer.sample(SECOND, 60 * SECOND) == Verdict::RequestTimedOut
+        })
+    }
+
+    #[test]
+    fn only_a_transfer_below_the_minimum_rate_times_out() {
+        assert_eq!(seconds_until_timeout(&Transfer::default(), 0), Some(60));
+        assert_eq!(seconds_until_timeout(&Transfer::default(), 512), Some(120));
+        assert_eq!(seconds_until_timeout(&Transfer::default(), 1024), None);
+    }
+
+    #[test]
+    fn a_fast_start_earns_no_credit() {
+        let transfer = Transfer::default();
+        assert_eq!(seconds_until_timeout(&transfer, 1 << 30), None);
+        assert_eq!(seconds_until_timeout(&transfer, 0), Some(60));
+    }
+
+    #[test]
+    fn time_spent_in_the_server_does_not_count() {
+        let transfer = Transfer::default();
+        assert_eq!(transfer.sample(1000 * SECOND, SECOND), Verdict::Continue);
+        assert_eq!(transfer.slowness(), None);
+    }
+}

@@ -1,0 +1,168 @@
+//! Authentication: determines the [`Principal`] of a request.
+//!
+//! ```text
+//! request head -> Authenticator::verify -+-> common SigV4 signature, SigV2 ---+
+//!                                        +-> any other SigV4: s3s verifies ---+-> VerifiedKey -> Authenticator::authenticate -> Principal
+//!                                        +-> POST form: verify_form ----------+
+//! ```
+//! Signatures are verified in several places, because s3s must verify those that cover the body and a form carries its signature in
+//! the body. Each of them yields only a [`VerifiedKey`], and [`Authenticator::authenticate`] alone turns that into a principal.
+
+pub mod access_keys;
+pub mod post_policy;
+mod post_signature;
+pub mod s3s_config;
+mod scheme;
+mod sigv2;
+pub mod sigv4;
+
+use std::sync::Arc;
+
+use cairn_core::{Clock, ClusterId};
+use cairn_iam::{Identity, Principal, user_id};
+use cairn_metadata::authorship;
+use http::{HeaderMap, Method, Uri, header, request};
+use s3s::auth::{S3Auth, SecretKey};
+use s3s::{S3Result, s3_error};
+
+use self::access_keys::AccessKeyCache;
+use self::post_policy::PostPolicy;
+use self::scheme::AuthScheme;
+use self::sigv2::SigV2Signature;
+use self::sigv4::fast_verify::{SigV4Signature, SignatureContext};
+use crate::http::host::Hosts;
+use crate::http::query_string::{self, with_query};
+use crate::protocol::form::Form;
+use crate::protocol::names::DEFAULT_REGION;
+
+/// The access key whose signature of a request has been verified. It is passed on in the request's extensions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VerifiedKey {
+    /// The key's id.
+    pub access_key: String,
+}
+
+/// The result of [`Authenticator::verify`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verification {
+    /// A valid SigV4 signature has been replaced by a [`VerifiedKey`].
+    SigV4,
+    /// A valid SigV2 signature has been replaced by a [`VerifiedKey`].
+    SigV2,
+    /// The request is unsigned, or s3s has to verify its SigV4 signature.
+    Deferred,
+    /// The request is a POST form, for [`Authenticator::verify_form`].
+    Form,
+}
+
+/// Verifies signatures and resolves access keys to principals.
+#[derive(Debug)]
+pub struct Authenticator {
+    /// The access keys.
+    pub keys: Arc<AccessKeyCache>,
+    /// The cluster's id, from which user ids are derived.
+    pub cluster: ClusterId,
+    /// The user id of root.
+    pub owner: String,
+    /// The region that signatures must name. `None` accepts any region.
+    pub region: Option<String>,
+    /// Whether SigV2 is accepted.
+    pub allow_sigv2: bool,
+    /// Finds the bucket of a virtual-hosted request, which SigV2 signs.
+    pub hosts: Hosts,
+    /// The source of time.
+    pub clock: Arc<dyn Clock>,
+}
+
+impl Authenticator {
+    /// Returns the principal of a verified key, or the anonymous principal, and records it as the author of the current request.
+    pub async fn authenticate(&self, key: Option<&VerifiedKey>) -> S3Result<Principal> {
+        let Some(VerifiedKey { access_key }) = key else {
+            authorship::sign("");
+            return Ok(Principal::ANONYMOUS);
+        };
+        authorship::sign(access_key);
+        let row = self.keys.row(access_key).await?.ok_or_else(|| s3_error!(InvalidAccessKeyId))?;
+        let id = if row.root { self.owner.clone() } else { user_id(self.cluster, access_key) };
+        Ok(Principal {
+            identity: Identity::User { id, access_key: access_key.clone(), root: row.root },
+            key: Some(row),
+        })
+    }
+
+    /// Verifies the signature in a request's head, or leaves it to s3s. `needs_s3s` selects requests whose SigV4 signature only s3s
+    /// may verify.
+    pub async fn verify(
+        &self,
+        head: &mut request::Parts,
+        bodiless: bool,
+        needs_s3s: fn(&Hosts, &Method, &Uri, &HeaderMap) -> bool,
+    ) -> S3Result<Verification> {
+        // A malformed query carries no usable signature. s3s reports the error.
+        let parsed = query_string::pairs(head.uri.query().unwrap_or_default()).ok();
+        let pairs = parsed.as_deref().unwrap_or_default();
+        match scheme::detect(head, pairs)? {
+            AuthScheme::Form => return Ok(Verification::Form),
+            AuthScheme::SigV2 => return Box::pin(self.verify_sigv2(head)).await.map(|()| Verification::SigV2),
+            AuthScheme::SigV4OrAnonymous => {}
+        }
+        if let Some(signature) = parsed
+            .as_deref()
+            .and_then(|pairs| SigV4Signature::from_request(head, pairs, self.signature_context(bodiless)))
+        {
+            let uri = sigv4::fast_verify::query_without_signature(pairs)
+                .map_or_else(|| head.uri.clone(), |query| with_query(&head.uri, &query));
+            if !needs_s3s(&self.hosts, &head.method, &uri, &head.headers)
+                && self.keys.verify_signature(&signature).await?
+            {
+                let access_key = signature.access_key.to_owned();
+                head.headers.remove(header::AUTHORIZATION);
+                head.uri = uri;
+                head.extensions.insert(VerifiedKey { access_key });
+                return Ok(Verification::SigV4);
+            }
+        }
+        sigv4::validate(head, pairs, self.region.as_deref().unwrap_or(DEFAULT_REGION))?;
+        sigv4::fill_date_header(&mut head.headers);
+        Ok(Verification::Deferred)
+    }
+
+    /// Verifies the signature of a POST form, and returns its key and policy. Returns `None` for an unsigned form.
+    pub async fn verify_form(&self, form: &Form) -> S3Result<Option<(VerifiedKey, PostPolicy)>> {
+        let Some(signed) = post_signature::from_form(form)? else { return Ok(None) };
+        if signed.is_version_2() {
+            self.require_sigv2()?;
+        }
+        signed.verify(self.secret(signed.access_key()).await?.expose(), self.region.as_deref())?;
+        Ok(Some((VerifiedKey { access_key: signed.access_key().to_owned() }, post_policy::parse(signed.policy)?)))
+    }
+
+    /// The conditions under which a SigV4 signature is checked now.
+    pub fn signature_context(&self, bodiless: bool) -> SignatureContext<'_> {
+        SignatureContext { bodiless, region: self.region.as_deref(), now: self.clock.wall() }
+    }
+
+    async fn verify_sigv2(&self, head: &mut request::Parts) -> S3Result<()> {
+        self.require_sigv2()?;
+        let bucket = self.hosts.bucket_name(&head.headers, &head.uri);
+        let signature = SigV2Signature::from_request(head, bucket.as_deref(), self.clock.wall())?;
+        signature.verify(self.secret(&signature.access_key).await?.expose())?;
+        head.extensions.insert(VerifiedKey { access_key: signature.access_key.clone() });
+        signature.strip(head);
+        Ok(())
+    }
+
+    fn require_sigv2(&self) -> S3Result<()> {
+        if self.allow_sigv2 {
+            return Ok(());
+        }
+        Err(s3_error!(
+            InvalidRequest,
+            "The authorization mechanism you have provided is not supported. Please use AWS4-HMAC-SHA256."
+        ))
+    }
+
+    async fn secret(&self, access_key: &str) -> S3Result<SecretKey> {
+        access_keys::SecretProvider(Arc::clone(&self.keys)).get_secret_key(access_key).await
+    }
+}

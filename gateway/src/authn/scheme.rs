@@ -1,0 +1,151 @@
+//! What is judged before s3s sees a request: how it is signed, and whether s3s may have it at all.
+//!
+//! s3s takes a request that names two ways of signing by one of them, and a form by what it finds in it; neither gets that
+//! far. Neither does a method that S3 does not know or a head that is longer than S3 allows.
+
+use http::{HeaderMap, HeaderValue, Method, header, request};
+use s3s::{S3Result, s3_error};
+
+use crate::authn::sigv2;
+use crate::http::query_string::Pair;
+
+/// How a request is signed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AuthScheme {
+    /// With version 4, or not at all: s3s sees to it.
+    SigV4OrAnonymous,
+
+    /// With version 2, by header or in the query.
+    SigV2,
+    /// It is a form: by one of its fields, or not at all.
+    Form,
+}
+
+/// The most bytes of headers, names and values together. AWS allows half of it, and counts differently.
+const HEADER_BYTES_MAX: usize = 16 * 1024;
+
+/// Looks at a request's head; `pairs` is its query.
+pub fn detect(head: &request::Parts, pairs: &[Pair<'_>]) -> S3Result<AuthScheme> {
+    judge_method(&head.method)?;
+    let bytes: usize = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+    if bytes > HEADER_BYTES_MAX {
+        return Err(s3_error!(RequestHeaderSectionTooLarge));
+    }
+    let has = |name: &str| pairs.iter().any(|Pair { name: sent, .. }| sent == name);
+    let in_query_2 = has(sigv2::SIGNATURE);
+    let in_query_4 = has("X-Amz-Algorithm") || has("X-Amz-Signature");
+    let mut lines = head.headers.get_all(header::AUTHORIZATION).iter();
+    let by_header = lines.next();
+    let ways = usize::from(in_query_2) + usize::from(in_query_4) + usize::from(by_header.is_some()) + lines.count();
+    if ways > 1 {
+        return Err(s3_error!(
+            InvalidArgument,
+            "Only one auth mechanism allowed; only the X-Amz-Algorithm query parameter, Signature query string parameter or \
+             the Authorization header should be specified"
+        ));
+    }
+    if head.method == Method::POST && is_form(&head.headers) {
+        // s3s would read it into memory, whoever signed it and how.
+        return match ways {
+            0 => Ok(AuthScheme::Form),
+            _ => Err(s3_error!(InvalidRequest, "A form is signed by its own fields.")),
+        };
+    }
+    let Some(by_header) = by_header else {
+        return Ok(if in_query_2 { AuthScheme::SigV2 } else { AuthScheme::SigV4OrAnonymous });
+    };
+    match HeaderValue::as_bytes(by_header) {
+        sent if sent.starts_with(sigv2::SCHEME.as_bytes()) => Ok(AuthScheme::SigV2),
+        sent if sent.starts_with(b"AWS4-") => Ok(AuthScheme::SigV4OrAnonymous),
+        sent if !sent.contains(&b' ') => {
+            Err(s3_error!(InvalidArgument, "Authorization header is invalid -- one and only one ' ' (space) required."))
+        }
+        _ => Err(s3_error!(InvalidArgument, "Unsupported Authorization Type")),
+    }
+}
+
+fn judge_method(method: &Method) -> S3Result<()> {
+    match *method {
+        Method::GET | Method::HEAD | Method::PUT | Method::POST | Method::DELETE => Ok(()),
+        // What a browser asks beforehand was answered before.
+        _ => Err(s3_error!(MethodNotAllowed)),
+    }
+}
+
+fn is_form(headers: &HeaderMap) -> bool {
+    let types = headers.get_all(header::CONTENT_TYPE).iter();
+    types.filter_map(|value| value.to_str().ok()).any(|value| {
+        let kind = value.split(';').next().unwrap_or_default();
+        kind.trim().eq_ignore_ascii_case("multipart/form-data")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use http::Request;
+
+    use crate::http::query_string;
+
+    use super::*;
+
+    fn judged(method: Method, target: &str, headers: &[(&str, &str)]) -> Result<AuthScheme, String> {
+        let mut request = Request::builder().method(method).uri(target);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let (head, ()) = request.body(()).unwrap().into_parts();
+        let pairs = query_string::pairs(head.uri.query().unwrap_or_default()).unwrap();
+        detect(&head, &pairs).map_err(|error| error.code().as_str().to_owned())
+    }
+
+    #[test]
+    fn a_request_is_signed_in_one_way() {
+        let v4 = ("authorization", "AWS4-HMAC-SHA256 Credential=x");
+        let v2 = ("authorization", "AWS k:s");
+        for (target, headers, expected) in [
+            ("/b/k", &[][..], Ok(AuthScheme::SigV4OrAnonymous)),
+            ("/b/k", &[v4], Ok(AuthScheme::SigV4OrAnonymous)),
+            ("/b/k", &[v2], Ok(AuthScheme::SigV2)),
+            ("/b/k?Signature=x", &[], Ok(AuthScheme::SigV2)),
+            ("/b/k?X-Amz-Signature=x&X-Amz-Algorithm=y", &[], Ok(AuthScheme::SigV4OrAnonymous)),
+            ("/b/k?Signature=x", &[v4], Err("InvalidArgument")),
+            ("/b/k?Signature=x&X-Amz-Signature=y", &[], Err("InvalidArgument")),
+            ("/b/k?X-Amz-Signature=y", &[v2], Err("InvalidArgument")),
+            ("/b/k", &[v4, v4], Err("InvalidArgument")),
+            ("/b/k", &[("authorization", "Basic eDp5")], Err("InvalidArgument")),
+            ("/b/k", &[("authorization", "AWS")], Err("InvalidArgument")),
+            ("/b/k", &[("authorization", "")], Err("InvalidArgument")),
+        ] {
+            let judged = judged(Method::GET, target, headers);
+            assert_eq!(judged, expected.map_err(str::to_owned), "{target} {headers:?}");
+        }
+    }
+
+    #[test]
+    fn s3s_sees_no_form() {
+        let v4 = ("authorization", "AWS4-HMAC-SHA256 Credential=x");
+        for (kind, plain, signed) in [
+            ("multipart/form-data; boundary=x", Ok(AuthScheme::Form), Err("InvalidRequest")),
+            ("Multipart/Form-Data", Ok(AuthScheme::Form), Err("InvalidRequest")),
+            ("application/x-www-form-urlencoded", Ok(AuthScheme::SigV4OrAnonymous), Ok(AuthScheme::SigV4OrAnonymous)),
+        ] {
+            let kind = ("content-type", kind);
+            assert_eq!(judged(Method::POST, "/b", &[kind]), plain.map_err(str::to_owned));
+            assert_eq!(judged(Method::POST, "/b", &[kind, v4]), signed.map_err(str::to_owned));
+            assert_eq!(judged(Method::PUT, "/b", &[kind]), Ok(AuthScheme::SigV4OrAnonymous));
+        }
+    }
+
+    #[test]
+    fn methods_and_heads_that_s3_does_not_know_are_refused() {
+        for (method, code) in
+            [("PATCH", "MethodNotAllowed"), ("MADEUP", "MethodNotAllowed"), ("OPTIONS", "MethodNotAllowed")]
+        {
+            let method = Method::from_bytes(method.as_bytes()).unwrap();
+            assert_eq!(judged(method, "/b/k", &[]), Err(code.to_owned()));
+        }
+        let long = "x".repeat(HEADER_BYTES_MAX);
+        assert_eq!(judged(Method::PUT, "/b/k", &[("x", &long)]), Err("RequestHeaderSectionTooLarge".to_owned()));
+        assert_eq!(judged(Method::PUT, "/b/k", &[("x", &long[1..])]), Ok(AuthScheme::SigV4OrAnonymous));
+    }
+}

@@ -1,0 +1,115 @@
+//! Authorization: decides whether a principal may perform an operation, before the request body is read.
+//!
+//! ```text
+//! principal -+-> root: allowed
+//!            +-> user or anonymous -> bucket policy -+-> explicit deny: denied
+//!                                                    +-> allow: allowed
+//!                                                    +-> no match: the owner and the ACLs decide
+//! ```
+//! Anything that cannot be read or parsed grants nothing. [`Authorizer::authorize`] returns a [`Decision`], which is the only way for an
+//! operation to reach a bucket or an object (ADR 0055). Policies and ACLs are evaluated by `cairn-iam`.
+
+pub mod authorized_write;
+pub mod bucket_access;
+pub mod decision;
+pub mod request_context;
+pub mod requirements;
+
+use std::sync::Arc;
+
+use cairn_core::{Clock, ClusterId};
+use cairn_iam::Principal;
+use cairn_metadata::Client;
+use http::{HeaderMap, Method, Uri};
+use s3s::path::S3Path;
+use s3s::s3_error;
+
+use self::authorized_write::{AuthorizedWrite, RequestHead};
+use self::decision::Decision;
+use self::request_context::RequestContext;
+use self::requirements::RequiredGrant;
+use crate::http::peer::Peer;
+use crate::protocol::error::GatewayError;
+
+/// What a request wants.
+#[derive(Debug, Clone, Copy)]
+pub struct AccessRequest<'r> {
+    /// What S3 calls the operation.
+    pub operation: &'r str,
+    /// Its method.
+    pub method: &'r Method,
+    /// The bucket and the key.
+    pub path: &'r S3Path,
+    /// Its address.
+    pub uri: &'r Uri,
+    /// Its headers.
+    pub headers: &'r HeaderMap,
+    /// From where it comes.
+    pub peer: Option<Peer>,
+}
+
+/// An authorized request. The access check stores the content in the request's extensions, where the handler takes it from.
+#[derive(Debug)]
+pub enum Authorization {
+    /// ListBuckets and CreateBucket, which concern no existing bucket.
+    Account(Principal),
+    /// A GET or HEAD request.
+    Read(Decision),
+    /// Any other request.
+    Write(AuthorizedWrite),
+}
+
+/// Authorizes requests against the current metadata.
+#[derive(Debug, Clone)]
+pub struct Authorizer {
+    /// The cluster's id.
+    pub cluster: ClusterId,
+    /// Reads policies, ACLs and access keys.
+    pub client: Client,
+    /// The source of time for policy conditions.
+    pub clock: Arc<dyn Clock>,
+}
+
+impl Authorizer {
+    /// Authorizes `principal` for a request whose operation has been validated. If `has_document` is set, the request is authorized
+    /// again after its body has arrived.
+    pub async fn authorize(
+        &self,
+        principal: Principal,
+        operation: &'static str,
+        has_document: bool,
+        request: AccessRequest<'_>,
+    ) -> Result<Authorization, GatewayError> {
+        let AccessRequest { method, path, uri, headers, peer, .. } = request;
+        let received = self.clock.wall();
+        if requirements::for_operation(operation).is_some_and(|demand| demand.need == RequiredGrant::Signature) {
+            principal.identity.id().ok_or_else(|| s3_error!(AccessDenied))?;
+            return Ok(Authorization::Account(principal));
+        }
+        let path = (path.get_bucket_name().ok_or_else(|| s3_error!(AccessDenied))?, path.get_object_key());
+        let facts = RequestContext::new(operation, uri, headers, &principal.identity, peer, received);
+        // These writes read nothing that their guard does not cover, so a local view saves a round trip to the leader.
+        let local = principal.identity.is_root() && matches!(operation, "PutObject" | "DeleteObject");
+        let decide = |view| {
+            principal.check_key(&view)?;
+            Decision::make(self.cluster, view, path, &facts)
+        };
+        let decision = match local.then(|| decide(self.client.read_stale()).ok()).flatten() {
+            Some(decision) => decision,
+            None => decide(self.client.read().await?)?,
+        };
+        if matches!(*method, Method::GET | Method::HEAD) {
+            return Ok(Authorization::Read(decision));
+        }
+        if requirements::modifies_existing_object(operation) {
+            decision.object()?;
+        }
+        let (key, uri, headers) = (path.1.map(str::to_owned), uri.clone(), headers.clone());
+        let head = RequestHead { principal, operation, key, uri, headers, peer, received };
+        let mut authorized = AuthorizedWrite::new(self.client.clone(), head, decision);
+        if has_document {
+            authorized.await_body();
+        }
+        Ok(Authorization::Write(authorized))
+    }
+}

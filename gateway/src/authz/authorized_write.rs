@@ -1,0 +1,141 @@
+//! A write request that has passed authorization, and can be authorized again when its decision becomes stale.
+
+use std::sync::Arc;
+
+use cairn_core::{BucketId, ClusterId, WallTime};
+use cairn_iam::Principal;
+use cairn_metadata::Client;
+use cairn_objects::ObjectError;
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
+use cairn_state_machine::{Operation, Outcome, Refusal, Row};
+use http::{HeaderMap, Uri};
+
+use crate::authz::decision::Decision;
+use crate::authz::request_context::RequestContext;
+use crate::http::peer::Peer;
+use crate::protocol::error::{GatewayError, unexpected};
+
+/// How often one request is authorized. Each retry means that another request changed the access configuration, so this is also
+/// the number of concurrent changes that are serialized without an error. After that the client gets SlowDown.
+const DECISIONS_MAX: usize = 64;
+
+/// The parts of a request that authorization reads.
+#[derive(Debug)]
+pub(crate) struct RequestHead {
+    pub principal: Principal,
+    pub operation: &'static str,
+    pub key: Option<String>,
+    pub uri: Uri,
+    pub headers: HeaderMap,
+    pub peer: Option<Peer>,
+    /// Policy conditions on the time, like signatures, are evaluated for the start of the request, so long uploads can finish.
+    pub received: WallTime,
+}
+
+/// An authorized write request. It stays bound to the bucket id of its first decision.
+#[derive(Debug, Clone)]
+pub struct AuthorizedWrite {
+    client: Client,
+    cluster: ClusterId,
+    head: Arc<RequestHead>,
+    bucket: BucketId,
+    /// The first decision, unless a body had to be received after it.
+    first: Option<Decision>,
+    decisions: usize,
+}
+
+impl AuthorizedWrite {
+    pub(crate) fn new(client: Client, head: RequestHead, first: Decision) -> Self {
+        let (cluster, bucket) = (first.cluster(), first.bucket());
+        Self { client, cluster, head: Arc::new(head), bucket, first: Some(first), decisions: 0 }
+    }
+
+    /// Discards the first decision, because the handler runs only after the client has sent a body.
+    pub(crate) fn await_body(&mut self) {
+        self.first = None;
+    }
+
+    /// The request's headers.
+    pub fn headers(&self) -> &HeaderMap {
+        &self.head.headers
+    }
+
+    /// The request as policy conditions see it.
+    pub fn request_context(&self) -> RequestContext<'_> {
+        let RequestHead { principal, operation, uri, headers, peer, received, .. } = &*self.head;
+        RequestContext::new(operation, uri, headers, &principal.identity, *peer, *received)
+    }
+
+    /// Returns a current decision: the first one if it is still unused, and otherwise a new one.
+    pub async fn decide(&mut self) -> Result<Decision, GatewayError> {
+        if let Some(first) = self.first.take() {
+            return Ok(first);
+        }
+        self.decisions += 1;
+        if self.decisions > DECISIONS_MAX {
+            return Err(ObjectError::Busy.into());
+        }
+        let view = self.client.read().await?;
+        self.head.principal.check_key(&view)?;
+        // Looked up by id, because the name of a deleted bucket may belong to another one by now.
+        let bucket = BucketRow::get(&view, &self.bucket)?.ok_or(ObjectError::NoSuchBucket)?;
+        Decision::make(self.cluster, view, (bucket.name.as_str(), self.head.key.as_deref()), &self.request_context())
+    }
+
+    /// Returns a current decision and keeps it for the next [`Self::decide`] or [`Self::propose`].
+    pub async fn peek(&mut self) -> Result<&Decision, GatewayError> {
+        let decision = self.decide().await?;
+        Ok(self.first.insert(decision))
+    }
+
+    /// Proposes the operation that `build` derives from a decision. If the state machine finds the decision stale, the request is
+    /// authorized again and the operation is rebuilt. A refusal is returned as an outcome.
+    pub async fn propose(
+        &mut self,
+        build: impl Fn(&Decision) -> Result<Operation, GatewayError> + Send,
+    ) -> Result<Outcome, GatewayError> {
+        loop {
+            let decision = self.decide().await?;
+            let operation = decision.guard()?.protect(build(&decision)?);
+            drop(decision);
+            match self.client.propose(vec![operation]).await?.pop().expect("each operation has one outcome") {
+                Outcome::Refused(Refusal::AuthorizationChanged) => {}
+                outcome => return Ok(outcome),
+            }
+        }
+    }
+
+    /// Like [`Self::propose`], but returns a refusal as an error.
+    pub async fn commit(
+        &mut self,
+        build: impl Fn(&Decision) -> Result<Operation, GatewayError> + Send,
+    ) -> Result<Outcome, GatewayError> {
+        match self.propose(build).await? {
+            Outcome::Refused(refusal) => Err(refusal.into()),
+            outcome => Ok(outcome),
+        }
+    }
+
+    /// Commits a change of the bucket itself, which has no result.
+    pub async fn change_bucket(
+        &mut self,
+        build: impl Fn(&Decision) -> Result<Operation, GatewayError> + Send,
+    ) -> Result<(), GatewayError> {
+        match self.commit(build).await? {
+            Outcome::Done => Ok(()),
+            other => Err(unexpected("a bucket change", &other)),
+        }
+    }
+
+    /// Replaces one of the bucket's configurations.
+    pub async fn put_config(&mut self, config: BucketConfig) -> Result<(), GatewayError> {
+        self.change_bucket(|decision| Ok(Operation::PutBucketConfig { id: decision.bucket(), config: config.clone() }))
+            .await
+    }
+
+    /// Removes one of the bucket's configurations. It is not an error if there is none.
+    pub async fn remove_config(&mut self, kind: ConfigKind) -> Result<(), GatewayError> {
+        self.change_bucket(|decision| Ok(Operation::RemoveBucketConfig { id: decision.bucket(), kind })).await
+    }
+}

@@ -1,0 +1,275 @@
+//! The authorization decision, and the only way from a name in a request to a bucket or an object.
+//!
+//! A [`Decision`] holds the view in which the request was authorized and the ids that its names resolved to. Reads use that same
+//! view. Writes carry its [`Guard`], so the state machine refuses them if an input of the decision has changed.
+
+use cairn_core::{BucketId, ClusterId, ObjectKey};
+use cairn_iam::{Identity, cluster_owner};
+use cairn_metadata::{View, query};
+use cairn_objects::{ObjectError, ObjectVersion, lookup};
+use cairn_state_machine::Row;
+use cairn_state_machine::operation::{Guard, ObjectGuard, VersionChoice};
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
+use s3s::dto::CopySource;
+use s3s::s3_error;
+
+use crate::authz::bucket_access::{BucketAccess, ObjectRef, owner_of};
+use crate::authz::request_context::RequestContext;
+use crate::authz::requirements::{self, RequiredGrant, Requirement};
+use crate::http::headers::text;
+use crate::http::query_string;
+use crate::protocol::error::GatewayError;
+use crate::protocol::names;
+
+/// A bucket that a request names, with the object, version and upload that it names in that bucket.
+#[derive(Debug, Clone)]
+pub struct Target {
+    /// The bucket's id.
+    pub bucket: BucketId,
+    /// The bucket's row.
+    pub row: BucketRow,
+    key: Option<String>,
+    version: Option<String>,
+    upload: Option<String>,
+}
+
+impl Target {
+    fn resolve(view: &View, bucket: &str) -> Result<Self, GatewayError> {
+        let name = names::bucket(bucket).map_err(|_| ObjectError::NoSuchBucket)?;
+        let (bucket, row) = query::bucket_by_name(view, &name)?.ok_or(ObjectError::NoSuchBucket)?;
+        Ok(Self { bucket, row, key: None, version: None, upload: None })
+    }
+
+    fn find(&self, view: &View) -> Result<ObjectVersion, GatewayError> {
+        Ok(lookup::find(view, (self.bucket, &self.row), self.key()?, self.version()?)?)
+    }
+
+    fn wanted(&self) -> Option<ObjectRef<'_>> {
+        let (version, upload) = (self.version.as_deref(), self.upload.as_deref());
+        self.key.as_deref().map(|key| ObjectRef { key, version, upload })
+    }
+
+    /// The object's key.
+    pub fn key(&self) -> Result<ObjectKey, GatewayError> {
+        Ok(names::key(self.key.clone().unwrap_or_default())?)
+    }
+
+    /// The version id as the client sent it.
+    pub fn version_id(&self) -> Option<&str> {
+        self.version.as_deref()
+    }
+
+    /// The version that the request selects.
+    pub fn version(&self) -> Result<VersionChoice, GatewayError> {
+        Ok(names::version(self.version_id())?)
+    }
+
+    /// The upload id as the client sent it.
+    pub fn upload_id(&self) -> &str {
+        self.upload.as_deref().unwrap_or_default()
+    }
+}
+
+/// Proof that a request is allowed in one view of the metadata. It must not be held while waiting for a client, because an open
+/// view delays garbage collection.
+#[derive(Debug, Clone)]
+pub struct Decision {
+    cluster: ClusterId,
+    identity: Identity,
+    view: View,
+    target: Target,
+    source: Option<Target>,
+    inputs: ObjectInputs,
+}
+
+/// Which attributes of the target object a decision depends on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ObjectInputs {
+    None,
+    Acl,
+    AclAndTags,
+}
+
+fn denied() -> GatewayError {
+    s3_error!(AccessDenied).into()
+}
+
+fn require(allowed: bool) -> Result<(), GatewayError> {
+    if allowed { Ok(()) } else { Err(denied()) }
+}
+
+impl Decision {
+    /// Authorizes a request for a bucket or an object.
+    pub(crate) fn make(
+        cluster: ClusterId,
+        view: View,
+        (bucket, key): (&str, Option<&str>),
+        facts: &RequestContext<'_>,
+    ) -> Result<Self, GatewayError> {
+        let pairs = query_string::pairs(facts.uri.query().unwrap_or_default())?;
+        let parameter = |name| pairs.iter().find(|pair| pair.name == name).map(|pair| pair.value.to_string());
+        let (version, upload) = (parameter("versionId"), parameter("uploadId"));
+        let target = Target { key: key.map(str::to_owned), version, upload, ..Target::resolve(&view, bucket)? };
+        let identity = facts.identity.clone();
+        let mut decision = Self { cluster, identity, view, target, source: None, inputs: ObjectInputs::None };
+        decision.check_owner(&decision.target, text(facts.headers, "x-amz-expected-bucket-owner"))?;
+        let demand = requirements::for_operation(facts.operation).ok_or_else(denied)?;
+        let mut facts = facts.clone();
+        // The destination is checked even if the source is missing, so that an unauthorized client always gets 403.
+        let source = decision.authorize_source(&mut facts);
+        decision.inputs = decision.authorize_target(&demand, &facts)?;
+        decision.source = source?;
+        Ok(decision)
+    }
+
+    fn check_owner(&self, target: &Target, expected: Option<&str>) -> Result<(), GatewayError> {
+        require(expected.is_none_or(|expected| expected == owner_of(&target.row, &self.cluster_owner())))
+    }
+
+    fn authorize_target(&self, demand: &Requirement, facts: &RequestContext<'_>) -> Result<ObjectInputs, GatewayError> {
+        if self.identity.is_root() {
+            // PutObjectAcl keeps the owner that it finds in the object's ACL.
+            return Ok(if matches!(demand.need, RequiredGrant::Object(_)) {
+                ObjectInputs::Acl
+            } else {
+                ObjectInputs::None
+            });
+        }
+        let bucket_access = self.bucket_access()?;
+        if facts.operation == "DeleteObjects" {
+            // The keys are in the body and are authorized one by one. The body is read only if some key could be deleted.
+            let actions = [demand.action, demand.version_action];
+            let possible = actions.iter().any(|action| bucket_access.may_allow(&self.identity, action));
+            require(possible || bucket_access.allows(demand, None, facts)?)?;
+            return Ok(ObjectInputs::None);
+        }
+        let mut inputs = ObjectInputs::None;
+        for demand in [*demand].iter().chain(&requirements::implied(demand, facts)) {
+            require(bucket_access.allows(demand, self.target.wanted(), facts)?)?;
+            inputs = inputs.max(bucket_access.object_inputs(demand));
+        }
+        Ok(inputs)
+    }
+
+    /// Authorizes reading the source of a copy. If the copy takes over the source's tags, they become the request's tags.
+    fn authorize_source(&self, facts: &mut RequestContext<'_>) -> Result<Option<Target>, GatewayError> {
+        if !matches!(facts.operation, "CopyObject" | "UploadPartCopy") {
+            return Ok(None);
+        }
+        let source = match CopySource::parse(text(facts.headers, "x-amz-copy-source").unwrap_or_default()) {
+            Ok(CopySource::Bucket { bucket, key, version_id }) => Target {
+                key: Some(key.into()),
+                version: version_id.map(Into::into),
+                ..Target::resolve(&self.view, &bucket)?
+            },
+            Ok(_) => return Err(s3_error!(NotImplemented, "Access points are not implemented.").into()),
+            Err(_) => {
+                return Err(s3_error!(InvalidArgument, "Copy Source must mention the source bucket and key.").into());
+            }
+        };
+        self.check_owner(&source, text(facts.headers, "x-amz-source-expected-bucket-owner"))?;
+        if self.identity.is_root() {
+            return Ok(Some(source));
+        }
+        let bucket_access = self.bucket_access_of(&source)?;
+        require(bucket_access.allows(&requirements::GET, source.wanted(), facts)?)?;
+        if facts.operation == "CopyObject" && text(facts.headers, "x-amz-tagging-directive") != Some("REPLACE") {
+            let object = source.wanted().map(|wanted| bucket_access.object(wanted)).transpose()?.flatten();
+            let tags = object.and_then(|attributes| attributes.tags).unwrap_or_default();
+            require(tags.is_empty() || bucket_access.allows(&requirements::GET_OBJECT_TAGS, source.wanted(), facts)?)?;
+            facts.copied_tags = Some(tags);
+        }
+        Ok(Some(source))
+    }
+
+    /// Authorizes one key of a DeleteObjects request. Returns the guard for its deletion, or `None` if it is denied.
+    pub fn authorize_key(
+        &self,
+        bucket_access: &BucketAccess,
+        demands: &[Requirement],
+        wanted: ObjectRef<'_>,
+        facts: &RequestContext<'_>,
+    ) -> Result<Option<Guard>, GatewayError> {
+        let mut inputs = ObjectInputs::None;
+        for demand in demands.iter().filter(|_| !self.identity.is_root()) {
+            if !bucket_access.allows(demand, Some(wanted), facts)? {
+                return Ok(None);
+            }
+            inputs = inputs.max(bucket_access.object_inputs(demand));
+        }
+        self.guard_of(Some(wanted), inputs).map(Some)
+    }
+
+    /// The precondition for the writes that this decision allows.
+    pub fn guard(&self) -> Result<Guard, GatewayError> {
+        self.guard_of(self.target.wanted(), self.inputs)
+    }
+
+    fn guard_of(&self, wanted: Option<ObjectRef<'_>>, inputs: ObjectInputs) -> Result<Guard, GatewayError> {
+        let object = match wanted.filter(|_| inputs != ObjectInputs::None) {
+            Some(wanted) => {
+                let (key, version) = (names::key(wanted.key.to_owned())?, names::version(wanted.version)?);
+                let row = query::version(&self.view, self.bucket(), &key, version)?;
+                Some(Box::new(ObjectGuard::new(key, version, inputs == ObjectInputs::AclAndTags, row.as_ref())))
+            }
+            None => None,
+        };
+        let access_key = self.identity.access_key().map(str::to_owned);
+        Ok(Guard { decided_at: self.view.index(), access_key, bucket: Some(self.bucket()), object })
+    }
+
+    /// The cluster's id.
+    pub fn cluster(&self) -> ClusterId {
+        self.cluster
+    }
+
+    /// The user id of root.
+    pub fn cluster_owner(&self) -> String {
+        cluster_owner(self.cluster)
+    }
+
+    /// The caller.
+    pub fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// The view in which the request was authorized.
+    pub fn view(&self) -> &View {
+        &self.view
+    }
+
+    /// What the request's path and query name.
+    pub fn target(&self) -> &Target {
+        &self.target
+    }
+
+    /// The target bucket.
+    pub fn bucket(&self) -> BucketId {
+        self.target.bucket
+    }
+
+    /// One of the target bucket's configurations.
+    pub fn config(&self, kind: ConfigKind) -> Result<Option<BucketConfig>, GatewayError> {
+        Ok(BucketConfigRow::get(&self.view, &(self.bucket(), kind))?.map(|row| row.config))
+    }
+
+    /// The target bucket's access configuration.
+    pub fn bucket_access(&self) -> Result<BucketAccess, GatewayError> {
+        self.bucket_access_of(&self.target)
+    }
+
+    fn bucket_access_of(&self, target: &Target) -> Result<BucketAccess, GatewayError> {
+        BucketAccess::read(self.view.clone(), target.bucket, &target.row, &self.cluster_owner())
+    }
+
+    /// The version of the target object that was authorized.
+    pub fn object(&self) -> Result<ObjectVersion, GatewayError> {
+        self.target.find(&self.view)
+    }
+
+    /// The version of a copy's source that was authorized.
+    pub fn source(&self) -> Result<ObjectVersion, GatewayError> {
+        self.source.as_ref().ok_or_else(denied)?.find(&self.view)
+    }
+}

@@ -1,0 +1,16 @@
+//! The memory budgets of a gateway. Each kind of use has its own, so that none can starve another.
+
+use cairn_objects::budget::MemoryBudget;
+
+/// The budgets of a gateway.
+#[derive(Debug)]
+pub struct Budgets {
+    /// For object data in response bodies.
+    pub read: MemoryBudget,
+    /// For request bodies.
+    pub write: MemoryBudget,
+    /// For documents that have arrived, and what they are parsed into.
+    pub parse: MemoryBudget,
+    /// For large responses that are built whole, such as listings.
+    pub reply: MemoryBudget,
+}

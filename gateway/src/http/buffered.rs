@@ -1,0 +1,102 @@
+//! The memory of responses that are built whole, such as listings.
+//!
+//! Their size is known only afterwards, so a large one is counted as soon as it is built. If the budget has no room for it, it is
+//! never kept waiting:
+//!
+//! - The result of a GET is dropped. The request waits for that much memory and is then executed again.
+//! - A write has taken effect, so its result is sent. It keeps the memory that was reserved for parsing the request, which for
+//!   DeleteObjects includes the result.
+//! - An error is sent without its document, which is large only if it repeats a large request head.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_core::units::KIB;
+use cairn_metadata::authorship;
+use cairn_objects::budget::{MemoryBudget, Reservation};
+use http::{Method, Request, header, request};
+use s3s::{Body, HttpResponse};
+
+use crate::http::body::BodyMonitor;
+
+/// The longest response that needs no reservation. Like the connection's own buffers, it is bounded by the number of requests.
+const UNRESERVED_BYTES_MAX: u64 = 64 * KIB;
+
+/// A body, and the memory that is released when its last byte has been sent.
+struct Held<M> {
+    bytes: Bytes,
+    _memory: M,
+}
+
+impl<M> AsRef<[u8]> for Held<M> {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// A copy of a request that may have a large result and can be executed again: a GET of a bucket or with a query.
+pub fn repeatable(head: &request::Parts, watch: &BodyMonitor) -> Option<Box<request::Parts>> {
+    let may_list = || head.uri.query().is_some() || !head.uri.path().trim_matches('/').contains('/');
+    (head.method == Method::GET && watch.has_ended() && may_list()).then(|| Box::new(head.clone()))
+}
+
+/// The request to execute again.
+pub fn repeat(head: &request::Parts) -> Request<Body> {
+    Request::from_parts(head.clone(), Body::empty())
+}
+
+/// Ties a large buffered response to reserved memory: to `reserved` if that is enough, or to what is free now. If there is none for
+/// the result of a GET, drops the response and returns its length. Never waits.
+pub fn account(
+    mut response: HttpResponse,
+    method: &Method,
+    watch: &Arc<BodyMonitor>,
+    budget: &MemoryBudget,
+    reserved: Option<(u64, Reservation)>,
+) -> Result<HttpResponse, u64> {
+    let length = http_body::Body::size_hint(response.body()).lower();
+    // A streamed body has its own reservation.
+    let Some(bytes) = (length > UNRESERVED_BYTES_MAX).then(|| response.body().bytes()).flatten() else {
+        return Ok(response);
+    };
+    // A request that was not authenticated counts as anonymous.
+    authorship::sign("");
+    let reserved = reserved.and_then(|(bytes, memory)| (bytes >= length).then_some(memory));
+    let held = match reserved.or_else(|| budget.try_reserve(length)) {
+        Some(_memory) => Bytes::from_owner(Held { bytes, _memory }),
+        None if !response.status().is_success() => {
+            response.headers_mut().remove(header::CONTENT_LENGTH);
+            response.headers_mut().remove(header::CONTENT_TYPE);
+            Bytes::new()
+        }
+        None if method == Method::GET => return Err(length),
+        None => Bytes::from_owner(Held { bytes, _memory: Arc::clone(watch) }),
+    };
+    *response.body_mut() = Body::from(held);
+    Ok(response)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use cairn_core::units::MIB;
+
+    use super::*;
+
+    #[test]
+    fn a_full_budget_drops_only_the_large_result_of_a_get() {
+        let (budget, watch) = (MemoryBudget::new(32 * MIB, Duration::ZERO), Arc::default());
+        let respond = |method, length: u64| {
+            account(HttpResponse::new(Body::from(vec![0; length as usize])), &method, &watch, &budget, None)
+        };
+        let unsent = respond(Method::GET, 24 * MIB).unwrap();
+        assert_eq!(respond(Method::GET, MIB).unwrap_err(), MIB);
+        respond(Method::GET, UNRESERVED_BYTES_MAX).unwrap();
+        let written = respond(Method::POST, MIB).unwrap();
+        assert_eq!(written.body().bytes().unwrap().len() as u64, MIB);
+        assert_eq!(Arc::strong_count(&watch), 2, "the result of a write keeps the memory of its request");
+        drop(unsent);
+        assert_eq!(budget.reserved(), 0);
+    }
+}

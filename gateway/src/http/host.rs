@@ -1,0 +1,112 @@
+//! Which bucket the `Host` header names: `bucket.localhost`, `bucket.` before a configured domain, or none.
+//!
+//! `bucket.s3-website.localhost` is the website of that bucket. A host that is neither is path style, whatever it looks like: an IP address, `localhost` itself or a name that some
+//! resolver made up is never a bucket.
+
+use http::uri::Authority;
+use http::{HeaderMap, HeaderValue, Uri, Version, header, request};
+use s3s::S3Result;
+use s3s::host::{S3Host, VirtualHost};
+
+/// The domains below which a first label is a bucket.
+#[derive(Debug, Clone)]
+pub struct Hosts {
+    domains: Vec<String>,
+}
+
+impl Hosts {
+    /// `localhost` and these.
+    pub fn new(domains: &[String]) -> Self {
+        let configured = domains.iter().map(|domain| domain.trim_matches('.').to_ascii_lowercase());
+        let mut domains: Vec<_> = configured.chain(["localhost".to_owned()]).filter(|d| !d.is_empty()).collect();
+        // The longest first, so that of two domains, one below the other, the closer one decides.
+        domains.sort_by_key(|domain| std::cmp::Reverse(domain.len()));
+        Self { domains }
+    }
+
+    /// The bucket that the host of a request names.
+    pub fn bucket_name(&self, headers: &HeaderMap, uri: &Uri) -> Option<String> {
+        let header = headers.get(header::HOST).and_then(|host| host.to_str().ok());
+        self.bucket(header.or_else(|| uri.authority().map(Authority::as_str))?)
+    }
+
+    /// The bucket whose website a host names.
+    pub fn website_bucket(&self, headers: &HeaderMap, uri: &Uri) -> Option<String> {
+        self.bucket_name(headers, uri)?.strip_suffix(WEBSITE).filter(|bucket| !bucket.is_empty()).map(str::to_owned)
+    }
+
+    /// The bucket that a host names.
+    pub fn bucket(&self, host: &str) -> Option<String> {
+        let name = without_port(host).trim_end_matches('.');
+        let bucket = self.domains.iter().find_map(|domain| {
+            let (before, end) = name.split_at_checked(name.len().checked_sub(domain.len())?)?;
+            let bucket = if before.is_empty() { before } else { before.strip_suffix('.')? };
+            end.eq_ignore_ascii_case(domain).then_some(bucket)
+        })?;
+        (!bucket.is_empty()).then(|| bucket.to_ascii_lowercase())
+    }
+}
+
+/// Says with a header whom a request is for, as HTTP/1 does. HTTP/2 says it in the address only, and what is made of a request on
+/// the way has another one.
+pub fn fill_host_header(head: &mut request::Parts) {
+    if head.version >= Version::HTTP_2
+        && !head.headers.contains_key(header::HOST)
+        && let Some(authority) = head.uri.authority()
+        && let Ok(host) = HeaderValue::try_from(authority.as_str())
+    {
+        head.headers.insert(header::HOST, host);
+    }
+}
+
+/// What stands between a bucket and a domain where the bucket is meant as a website.
+const WEBSITE: &str = ".s3-website";
+
+/// The host without `:port`. An IPv6 address keeps its brackets.
+fn without_port(host: &str) -> &str {
+    match host.rsplit_once(':') {
+        Some((name, port)) if !name.is_empty() && port.bytes().all(|b| b.is_ascii_digit()) => name,
+        _ => host,
+    }
+}
+
+impl S3Host for Hosts {
+    fn parse_host_header<'a>(&'a self, host: &'a str) -> S3Result<VirtualHost<'a>> {
+        Ok(match self.bucket(host) {
+            Some(bucket) => VirtualHost::new(host).with_bucket(bucket),
+            None => VirtualHost::new(host),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_stands_before_a_known_domain_is_a_bucket() {
+        let hosts = Hosts::new(&["s3.example.com".into(), "example.com".into()]);
+        for (host, bucket) in [
+            ("localhost", None),
+            ("localhost:9000", None),
+            ("LOCALHOST:9000", None),
+            ("127.0.0.1", None),
+            ("127.0.0.1:9000", None),
+            ("[::1]:9000", None),
+            ("[::1]", None),
+            ("myhost:9000", None),
+            ("photos.internal", None),
+            ("photos.localhost", Some("photos")),
+            ("photos.localhost:9000", Some("photos")),
+            ("my.dotted.bucket.localhost:1", Some("my.dotted.bucket")),
+            ("photos.s3.example.com", Some("photos")),
+            ("s3.example.com", None),
+            ("example.com:443", None),
+            ("photos.example.com", Some("photos")),
+            ("evillocalhost", None),
+            (".localhost", None),
+        ] {
+            assert_eq!(hosts.bucket(host).as_deref(), bucket, "{host}");
+        }
+    }
+}

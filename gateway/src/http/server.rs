@@ -1,0 +1,317 @@
+//! Connections: accepting them, bounding them, and letting them end.
+//!
+//! The listener always accepts. At the limit, [`Slots`] decides which connection makes room. One watchdog per listener enforces all
+//! timeouts and reclaims memory, so that requests need no timers. See `docs/operations/limits.md`.
+
+mod connection;
+mod metered;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_core::admission::{Slot, Slots};
+use cairn_objects::throttle::Throttle;
+use cairn_objects::transfer::{StreamOccupant, Transfer};
+use futures::future::{AbortHandle, Abortable, BoxFuture};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper::{Request, Response, StatusCode, Version};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use hyper_util::server::graceful::{GracefulShutdown, Watcher};
+use socket2::SockRef;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+
+use self::connection::{Connection, StreamExecutor};
+use self::metered::Metered;
+use crate::http::budgets::Budgets;
+use crate::http::metrics::{RequestMetrics, Resource};
+use crate::http::peer::Peer;
+use crate::http::response_batching::ResponseBatcher;
+use crate::http::tls::Tls;
+
+/// How often the watchdog runs. It counts rounds and not time, so a stall of the server is not held against clients.
+const WATCHDOG_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The most headers of a request. S3 allows 2 KiB of metadata, which may be hundreds of short pairs.
+const HEADERS_MAX: usize = 512;
+
+/// What a connection reads at once, and so the longest head of a request.
+const READ_BYTES_MAX: usize = 256 * 1024;
+
+/// How much of an answer waits in the kernel, beside what is on its way. Left alone that is MiB for each slow client: outside every
+/// budget, and gone from the processor's caches when it is sent.
+const UNSENT_BYTES_MAX: u32 = 128 * 1024;
+
+/// The longest head of a request over HTTP/2.
+const HEADER_BYTES_MAX: u32 = 64 * 1024;
+
+/// The most requests at a time on one connection over HTTP/2.
+const STREAMS_MAX: u32 = 128;
+
+/// How long open connections may take to be asked once more, when no others are taken. A client that sends one request after the other
+/// hears with an answer that its connection ends; its next request would else come into one that is being closed as idle.
+const LAST_REQUESTS: Duration = Duration::from_millis(100);
+
+/// How long to wait after the system had no room for another connection.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// The length of the kernel's accept queue. With the default of 128, a burst of connections makes other clients retransmit.
+const BACKLOG: i32 = 4096;
+
+/// The most evicted connections that may not have closed yet.
+const CLOSING_MAX: usize = 64;
+
+/// The configurable bounds of a listener; see [`GatewayConfig`](crate::GatewayConfig).
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// The most connections, and the most HTTP/2 streams beyond the first of each connection.
+    pub connections_max: usize,
+    /// How long a connection may have no request in progress.
+    pub idle_timeout: Duration,
+    /// How far a body may lag behind the minimum rate.
+    pub transfer_timeout: Duration,
+    /// How long running requests may take to finish at shutdown.
+    pub shutdown_grace: Duration,
+}
+
+/// The application behind the server.
+pub trait Handler: Send + Sync + 'static {
+    /// Produces the response to one request.
+    fn handle(&self, request: Request<Incoming>, transfer: Arc<Transfer>) -> BoxFuture<'_, s3s::HttpResponse>;
+    /// The metrics to which the server reports connections, evictions and timeouts.
+    fn metrics(&self) -> &RequestMetrics;
+    /// The budgets from which the watchdog reclaims memory.
+    fn budgets(&self) -> &Budgets;
+}
+
+/// What the connections of one listener share.
+struct Server {
+    service: Arc<dyn Handler>,
+    tls: Option<Arc<Tls>>,
+    limits: Limits,
+    builder: auto::Builder<StreamExecutor>,
+    turns: ResponseBatcher,
+    throttle: Arc<Throttle>,
+    connections: Slots<Connection>,
+    streams: Slots<StreamOccupant>,
+}
+
+/// Serves connections until `shutdown` is done, then lets running requests finish within the grace period. Says how many
+/// connections had to be cut.
+pub fn serve(
+    listener: TcpListener,
+    (service, tls): (Arc<dyn Handler>, Option<Arc<Tls>>),
+    shutdown: BoxFuture<'static, ()>,
+    limits: Limits,
+) -> BoxFuture<'static, usize> {
+    let (connections, streams) = (Slots::new(limits.connections_max), Slots::new(limits.connections_max));
+    let server = Arc::new(Server {
+        service,
+        tls,
+        limits,
+        builder: builder(),
+        turns: ResponseBatcher::default(),
+        throttle: Arc::default(),
+        connections,
+        streams,
+    });
+    Box::pin(async move {
+        let renewal = async {
+            match server.tls.clone() {
+                Some(tls) => tls.keep().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            never = server.watchdog() => match never {},
+            () = renewal => unreachable!("it is renewed for as long as there is somebody to serve"),
+            cut = accept_all(listener, &server, shutdown) => cut,
+        }
+    })
+}
+
+impl Server {
+    async fn watchdog(&self) -> Infallible {
+        let (metrics, Budgets { read, write, parse, reply }) = (&self.service.metrics().limits, self.service.budgets());
+        loop {
+            tokio::time::sleep(WATCHDOG_INTERVAL).await;
+            self.throttle.tick();
+            let connections = self.connections.occupants();
+            connections.iter().for_each(|connection| connection.sample(WATCHDOG_INTERVAL, &self.limits, metrics));
+            let budgets = [read, write, parse, reply];
+            let evicted = budgets.iter().map(|budget| budget.reclaim(WATCHDOG_INTERVAL)).sum();
+            metrics.evictions(Resource::Memory).inc_by(evicted);
+            metrics.connections.set(connections.len() as i64);
+            metrics.reserved_bytes.set(budgets.iter().map(|budget| budget.reserved()).sum::<u64>() as i64);
+        }
+    }
+
+    /// Counts the outcome of an admission.
+    fn counted<T>(&self, slot: Option<Slot<T>>, resource: Resource) -> Option<Slot<T>> {
+        let metrics = &self.service.metrics().limits;
+        match &slot {
+            None => _ = metrics.rejections(resource).inc(),
+            Some(slot) if slot.displaced => _ = metrics.evictions(resource).inc(),
+            Some(_) => {}
+        }
+        slot
+    }
+
+    /// Starts a task for a new connection, unless it is rejected.
+    fn admit(self: &Arc<Self>, stream: TcpStream, peer: Peer, watcher: Watcher, running: &mut JoinSet<()>) {
+        let (task, registration) = AbortHandle::new_pair();
+        let connection = Connection::new(peer.address.into(), task, &self.throttle);
+        let slot = self.connections.admit(peer.address.into(), connection.clone());
+        let Some(slot) = self.counted(slot, Resource::Connection) else { return };
+        let serving = Box::pin(Arc::clone(self).serve_connection(stream, peer, connection, watcher));
+        running.spawn(async move {
+            if Abortable::new(serving, registration).await.is_err() {
+                tracing::debug!(peer = %peer.address, "closed a connection that timed out or was evicted");
+            }
+            drop(slot);
+        });
+    }
+
+    async fn serve_connection(
+        self: Arc<Self>,
+        stream: TcpStream,
+        peer: Peer,
+        connection: Connection,
+        watcher: Watcher,
+    ) {
+        let (server, seat) = (Arc::clone(&self), self.turns.register());
+        let answer = service_fn(move |request| {
+            let (server, connection, turn) = (Arc::clone(&server), connection.clone(), seat.yield_point());
+            async move {
+                let response = server.respond(request, peer, &connection).await;
+                turn.await;
+                Ok::<_, Infallible>(response)
+            }
+        });
+        let ended = match &self.tls {
+            None => watcher.watch(self.builder.serve_connection(TokioIo::new(stream), answer).into_owned()).await,
+            Some(tls) => match tls.accept(stream).await {
+                Ok(stream) => {
+                    watcher.watch(self.builder.serve_connection(TokioIo::new(stream), answer).into_owned()).await
+                }
+                Err(error) => Err(error.into()),
+            },
+        };
+        if let Err(error) = ended {
+            // Clients vanish all the time; nobody needs to act on it.
+            tracing::debug!(error, "a connection broke off");
+        }
+    }
+
+    async fn respond(
+        &self,
+        mut request: Request<Incoming>,
+        peer: Peer,
+        connection: &Connection,
+    ) -> Response<Metered<s3s::Body>> {
+        let (transfer, concurrent) = connection.begin_request();
+        // The connection's own slot covers one request at a time.
+        let mut slot = None;
+        if concurrent && request.version() == Version::HTTP_2 {
+            slot = self.counted(
+                self.streams.admit(peer.address.into(), StreamOccupant(Arc::clone(&transfer))),
+                Resource::Stream,
+            );
+            if slot.is_none() {
+                // Without a body, because that would wait for the client and need the slot that was refused.
+                let mut refusal = Response::new(Metered::new(s3s::Body::empty(), transfer, None));
+                *refusal.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+                return refusal;
+            }
+        }
+        request.extensions_mut().insert(peer);
+        let response = self.service.handle(request, Arc::clone(&transfer)).await;
+        response.map(|body| Metered::new(body, transfer, slot))
+    }
+}
+
+async fn accept_all(listener: TcpListener, server: &Arc<Server>, mut shutdown: BoxFuture<'static, ()>) -> usize {
+    if let Err(error) = SockRef::from(&listener).listen(BACKLOG) {
+        tracing::warn!(%error, "could not lengthen the accept queue");
+    }
+    let graceful = GracefulShutdown::new();
+    let mut running = JoinSet::new();
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut shutdown => break,
+            Some(ended) = running.join_next(), if !running.is_empty() => {
+                // A panic in a response body, after the status was sent.
+                if ended.is_err_and(|error| error.is_panic()) {
+                    server.service.metrics().limits.panics.inc();
+                }
+            }
+            // An evicted connection keeps its descriptor until its task has run.
+            (stream, peer) = accept(&listener, server.tls.is_some()), if running.len() < server.limits.connections_max + CLOSING_MAX => {
+                server.admit(stream, peer, graceful.watcher(), &mut running);
+            }
+        }
+    }
+    drop(listener);
+    let last = tokio::time::timeout(LAST_REQUESTS, all_ended(&mut running)).await;
+    last.unwrap_or_default();
+    let finished = async {
+        graceful.shutdown().await;
+        all_ended(&mut running).await;
+    };
+    if tokio::time::timeout(server.limits.shutdown_grace, finished).await.is_ok() {
+        return 0;
+    }
+    let cut = running.len();
+    tracing::warn!(cut, "connections were cut: their requests took too long to finish");
+    running.shutdown().await;
+    cut
+}
+
+async fn all_ended(running: &mut JoinSet<()>) {
+    while running.join_next().await.is_some() {}
+}
+
+/// Without hyper's flushing for pipelined requests: it copies every body into one buffer, which then stays as long as the
+/// longest step of an answer was, for as long as the connection does; nothing that speaks S3 pipelines.
+fn builder() -> auto::Builder<StreamExecutor> {
+    let mut builder = auto::Builder::new(StreamExecutor);
+    // The watchdog bounds the time for a head.
+    builder.http1().header_read_timeout(None).max_headers(HEADERS_MAX).max_buf_size(READ_BYTES_MAX);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_header_list_size(HEADER_BYTES_MAX)
+        .max_concurrent_streams(STREAMS_MAX)
+        .adaptive_window(true);
+    builder
+}
+
+/// The next connection.
+async fn accept(listener: &TcpListener, secure: bool) -> (TcpStream, Peer) {
+    loop {
+        match listener.accept().await {
+            Ok((stream, peer)) => {
+                // An answer's last segment must not wait for the client's acknowledgement of the one before.
+                if let Err(error) = stream.set_nodelay(true) {
+                    tracing::debug!(%error, "a connection was gone before it was served");
+                    continue;
+                }
+                if let Err(error) = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
+                    tracing::debug!(%error, "the kernel keeps as much of an answer as it likes");
+                }
+                return (stream, Peer { address: peer.ip(), secure });
+            }
+            Err(error) => {
+                // Out of descriptors, or a client that gave up while it waited. Neither ends the server; the pause keeps
+                // the first from spinning.
+                tracing::warn!(%error, "a connection could not be accepted");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}

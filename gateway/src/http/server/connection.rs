@@ -1,0 +1,108 @@
+//! One client connection: the requests in progress on it, and its timeouts.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use cairn_core::admission::{Activity, Occupant, Source};
+use cairn_objects::throttle::{SourceThrottle, Throttle};
+use cairn_objects::transfer::{Transfer, Verdict};
+use futures::future::{AbortHandle, Abortable};
+
+use crate::http::metrics::{LimitMetrics, Phase};
+use crate::http::server::Limits;
+
+tokio::task_local! {
+    static STREAM_TASK: AbortHandle;
+}
+
+/// Runs each HTTP/2 stream in a task that its transfer can abort, which resets the stream and leaves the connection open.
+#[derive(Debug, Clone, Copy)]
+pub struct StreamExecutor;
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for StreamExecutor {
+    fn execute(&self, stream: F) {
+        let (handle, registration) = AbortHandle::new_pair();
+        tokio::spawn(STREAM_TASK.scope(handle, Abortable::new(stream, registration)));
+    }
+}
+
+/// A handle to a connection. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Connection(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    source: Source,
+    task: AbortHandle,
+    throttle: Arc<SourceThrottle>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    /// A transfer lives until the last byte of its response has been written.
+    transfers: Vec<Weak<Transfer>>,
+    activity: Activity,
+}
+
+impl Connection {
+    /// A connection from `source` that is served by `task`.
+    pub fn new(source: Source, task: AbortHandle, throttle: &Arc<Throttle>) -> Self {
+        let state = State { transfers: Vec::new(), activity: Activity::Idle(Duration::ZERO) };
+        Self(Arc::new(Shared { source, task, throttle: Arc::new(throttle.of(source)), state: Mutex::new(state) }))
+    }
+
+    /// Registers a request; must be called from the task that serves it. Also returns whether other requests are in progress.
+    pub fn begin_request(&self) -> (Arc<Transfer>, bool) {
+        let task = STREAM_TASK.try_with(Clone::clone).unwrap_or_else(|_| self.0.task.clone());
+        let transfer = Arc::new(Transfer::new(self.0.source, task, Arc::clone(&self.0.throttle)));
+        let mut state = self.state();
+        state.transfers.retain(|transfer| transfer.strong_count() > 0);
+        state.transfers.push(Arc::downgrade(&transfer));
+        state.activity = Activity::Busy;
+        (transfer, state.transfers.len() > 1)
+    }
+
+    /// Accounts for the last `interval` and enforces the timeouts. The TLS handshake and the head of a request count as idle time.
+    pub fn sample(&self, interval: Duration, limits: &Limits, metrics: &LimitMetrics) {
+        if self.0.task.is_aborted() {
+            return;
+        }
+        let mut state = self.state();
+        let mut slowness = Vec::new();
+        for transfer in state.transfers.iter().filter_map(Weak::upgrade) {
+            match transfer.sample(interval, limits.transfer_timeout) {
+                Verdict::Continue => {}
+                Verdict::RequestTimedOut => _ = metrics.timeouts(Phase::RequestBody).inc(),
+                Verdict::ResponseTimedOut => _ = metrics.timeouts(Phase::Response).inc(),
+                Verdict::Stuck => self.0.task.abort(),
+            }
+            slowness.push(transfer.slowness());
+        }
+        // A connection is as slow as its fastest request.
+        state.activity = match (slowness.into_iter().min(), state.activity) {
+            (Some(Some(lag)), _) => Activity::Slow(lag),
+            (Some(None), _) => Activity::Busy,
+            (None, Activity::Idle(time)) => Activity::Idle(time + interval),
+            (None, _) => Activity::Idle(Duration::ZERO),
+        };
+        if matches!(state.activity, Activity::Idle(time) if time > limits.idle_timeout) {
+            metrics.timeouts(Phase::Idle).inc();
+            self.0.task.abort();
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Occupant for Connection {
+    fn activity(&self) -> Activity {
+        self.state().activity
+    }
+
+    fn evict(&self) {
+        self.0.task.abort();
+    }
+}

@@ -1,0 +1,371 @@
+//! The gateway's error type, and the one place where errors become S3 error codes.
+//!
+//! The object store, `cairn-iam` and the request body have typed errors of their own, which are all translated here.
+
+use cairn_core::WallTime;
+use cairn_iam::KeyCheckError;
+use cairn_iam::policy::PolicyError;
+use cairn_metadata::{ProposeError, ReadError};
+use cairn_objects::budget::OutOfMemory;
+use cairn_objects::checksum::{self, ChecksumError};
+use cairn_objects::encryption::EncryptionError;
+use cairn_objects::{ObjectError, UploadError};
+
+use cairn_state_machine::rows::object::Etag;
+use cairn_state_machine::{Outcome, Refusal, RowError};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
+use s3s::{S3Error, S3ErrorCode, s3_error};
+
+use crate::http::body::BodyError;
+use crate::protocol::{form, names};
+
+/// Why a request failed.
+#[derive(Debug, thiserror::Error)]
+pub enum GatewayError {
+    /// An error of the object store or the metadata service.
+    #[error(transparent)]
+    Object(ObjectError),
+    /// The request body is invalid or incomplete.
+    #[error(transparent)]
+    Body(#[from] BodyError),
+    /// The client's cached copy is current.
+    #[error("not modified")]
+    NotModified {
+        /// The object's ETag.
+        etag: Etag,
+        /// The object's modification time.
+        modified: WallTime,
+    },
+    /// The range starts beyond the end of the object.
+    #[error("the range lies outside of {size} bytes")]
+    InvalidRange {
+        /// The object's size.
+        size: u64,
+    },
+    /// The request violates the S3 protocol or is denied.
+    #[error("{0}")]
+    Request(S3Error),
+}
+
+impl From<ObjectError> for GatewayError {
+    fn from(error: ObjectError) -> Self {
+        match error {
+            // Returned by the gateway's own authorization, which the object store called.
+            ObjectError::Unauthorized(cause) => match cause.downcast() {
+                Ok(error) => *error,
+                Err(cause) => Self::Object(ObjectError::Unauthorized(cause)),
+            },
+            error => Self::Object(error),
+        }
+    }
+}
+
+macro_rules! from_object_errors {
+    ($($source:ty),*) => {$(
+        impl From<$source> for GatewayError {
+            fn from(error: $source) -> Self {
+                Self::Object(error.into())
+            }
+        }
+    )*};
+}
+
+from_object_errors!(ChecksumError, EncryptionError, OutOfMemory, ProposeError, ReadError, Refusal, RowError);
+
+impl From<S3Error> for GatewayError {
+    fn from(error: S3Error) -> Self {
+        Self::Request(error)
+    }
+}
+
+impl From<KeyCheckError> for GatewayError {
+    fn from(error: KeyCheckError) -> Self {
+        match error {
+            KeyCheckError::Revoked => s3_error!(InvalidAccessKeyId).into(),
+            KeyCheckError::Rows(error) => error.into(),
+        }
+    }
+}
+
+impl From<PolicyError> for GatewayError {
+    fn from(error: PolicyError) -> Self {
+        let mut error = S3Error::with_message(S3ErrorCode::MalformedPolicy, names::xml_text(error.to_string()));
+        error.set_status_code(StatusCode::BAD_REQUEST);
+        error.into()
+    }
+}
+
+/// The error for an outcome that its operation cannot have, which is a bug.
+pub fn unexpected(operation: &str, outcome: &Outcome) -> GatewayError {
+    ObjectError::Refused(Refusal::Malformed { reason: format!("unexpected outcome of {operation}: {outcome:?}") })
+        .into()
+}
+
+/// `Last-Modified` and its like, to the second.
+pub fn http_date(time: WallTime) -> HeaderValue {
+    let text = httpdate::fmt_http_date(time.to_system());
+    HeaderValue::try_from(text).expect("a date is a header's value")
+}
+
+/// A tag as headers carry it, quotes included.
+pub fn etag_header(etag: &Etag) -> HeaderValue {
+    HeaderValue::try_from(format!("\"{etag}\"")).expect("hexadecimal digits are a header's value")
+}
+
+impl From<GatewayError> for S3Error {
+    fn from(error: GatewayError) -> Self {
+        match error {
+            GatewayError::Object(error) => object_error(error),
+            GatewayError::Body(error) => error.into(),
+            GatewayError::Request(error) => error,
+            GatewayError::NotModified { etag, modified } => {
+                let mut error = s3_error!(NotModified);
+                let headers = [("etag", etag_header(&etag)), ("last-modified", http_date(modified))];
+                error.set_headers(with_headers(headers));
+                error
+            }
+            GatewayError::InvalidRange { size } => {
+                let mut error = s3_error!(InvalidRange);
+                let range = HeaderValue::try_from(format!("bytes */{size}")).expect("digits are a header's value");
+                error.set_headers(with_headers([("content-range", range)]));
+                error
+            }
+        }
+    }
+}
+
+fn object_error(error: ObjectError) -> S3Error {
+    if error.needs_operator() {
+        let cause = std::error::Error::source(&error).map(ToString::to_string);
+        tracing::warn!(%error, cause, "a request failed for a reason of our own");
+    }
+    match error {
+        ObjectError::NoSuchBucket => s3_error!(NoSuchBucket),
+        ObjectError::NoSuchKey => s3_error!(NoSuchKey),
+        ObjectError::DeleteMarker { version_id, named } => marker_error(&version_id, named),
+        ObjectError::NoSuchVersion => s3_error!(NoSuchVersion),
+        ObjectError::PreconditionFailed => s3_error!(PreconditionFailed),
+        ObjectError::Rejected(refusal) => rejection(&refusal),
+        ObjectError::Upload(UploadError::Incomplete) => BodyError::Incomplete.into(),
+        ObjectError::Upload(UploadError::Overlong) => BodyError::Overlong.into(),
+        ObjectError::Upload(UploadError::TooLarge) => BodyError::TooLarge.into(),
+        ObjectError::Upload(UploadError::Stream(error)) => BodyError::classify(&*error).into(),
+        ObjectError::Checksum(error) => checksum_error(error),
+        ObjectError::Encryption(error) => encryption_error(error),
+        ObjectError::Unauthorized(_) => s3_error!(AccessDenied),
+        ObjectError::Busy => s3_error!(SlowDown),
+        ObjectError::Unknown(_) | ObjectError::Unavailable(_) | ObjectError::TooFewDrives(_) => {
+            s3_error!(ServiceUnavailable)
+        }
+        ObjectError::Full => insufficient_capacity(),
+        ObjectError::ReadOnly(why) => s3_error!(ServiceUnavailable, "{why}"),
+        // To ask again would not help, so it is no 503.
+        ObjectError::Unreadable(lost) if lost.is_final() => {
+            s3_error!(InternalError, "The object is lost: fewer of its chunks are left than it takes to read it.")
+        }
+        ObjectError::Unreadable(_) => {
+            let mut error = s3_error!(InternalError, "The object cannot be read at the moment.");
+            error.set_status_code(StatusCode::SERVICE_UNAVAILABLE);
+            error
+        }
+        ObjectError::NoMasterKey { name } => no_such_master_key(&name),
+        ObjectError::Rows(_) | ObjectError::Refused(_) => s3_error!(InternalError),
+    }
+}
+
+fn rejection(refusal: &Refusal) -> S3Error {
+    match refusal {
+        Refusal::Marker => s3_error!(MethodNotAllowed),
+        Refusal::Locked => s3_error!(AccessDenied, "Access Denied because object protected by object lock."),
+        Refusal::NoLock => missing_lock_configuration(),
+        Refusal::VersioningRequired => s3_error!(
+            InvalidBucketState,
+            "Versioning must be 'Enabled' on the bucket to apply a Object Lock configuration"
+        ),
+        Refusal::QuotaExceeded { .. } => quota_exceeded(refusal),
+        Refusal::TooManyBuckets { .. } => S3Error::with_message(S3ErrorCode::TooManyBuckets, refusal.to_string()),
+        Refusal::NoSuchUpload => s3_error!(NoSuchUpload),
+        Refusal::BucketNotEmpty => s3_error!(BucketNotEmpty),
+        Refusal::BucketExists { .. } => s3_error!(BucketAlreadyOwnedByYou),
+        _ => s3_error!(InternalError),
+    }
+}
+
+fn checksum_error(error: ChecksumError) -> S3Error {
+    let name = |kind| checksum::name_and_length(kind).0;
+    match error {
+        ChecksumError::Md5Mismatch => {
+            s3_error!(BadDigest, "The Content-MD5 you specified did not match what we received.")
+        }
+        ChecksumError::Mismatch(kind) => {
+            let name = name(kind).to_ascii_uppercase();
+            s3_error!(BadDigest, "The {name} you specified did not match the calculated checksum.")
+        }
+        ChecksumError::MissingTrailer => missing_trailer(),
+        ChecksumError::MalformedTrailer(kind) => {
+            s3_error!(InvalidRequest, "Value for x-amz-checksum-{} trailing header is invalid.", name(kind))
+        }
+    }
+}
+
+fn encryption_error(error: EncryptionError) -> S3Error {
+    match error {
+        EncryptionError::NoMasterKeys => s3_error!(
+            NotImplemented,
+            "Server side encryption needs master keys, and this server was started without any."
+        ),
+        EncryptionError::UnknownMasterKey(name) => no_such_master_key(&name),
+        EncryptionError::CustomerKeyRequired => s3_error!(
+            InvalidRequest,
+            "The object was stored using a form of Server Side Encryption. The correct parameters must be \
+             provided to retrieve the object."
+        ),
+        EncryptionError::WrongCustomerKey => {
+            s3_error!(InvalidRequest, "The provided encryption parameters did not match the ones used originally.")
+        }
+        EncryptionError::CustomerKeyNotApplicable => {
+            s3_error!(InvalidRequest, "The encryption parameters are not applicable to this object.")
+        }
+    }
+}
+
+impl From<BodyError> for S3Error {
+    fn from(fault: BodyError) -> Self {
+        match &fault {
+            BodyError::Incomplete | BodyError::Overlong => s3_error!(IncompleteBody),
+            BodyError::TooSlow => s3_error!(RequestTimeout),
+            BodyError::OutOfMemory => s3_error!(SlowDown),
+            BodyError::TooLarge => s3_error!(EntityTooLarge),
+            BodyError::TooSmall => s3_error!(EntityTooSmall),
+            BodyError::Form => form::malformed(),
+            BodyError::Sha256 => {
+                let message = "The provided 'x-amz-content-sha256' header does not match what was computed.";
+                let mut error =
+                    S3Error::with_message(s3s::S3ErrorCode::Custom("XAmzContentSHA256Mismatch".into()), message);
+                error.set_status_code(http::StatusCode::BAD_REQUEST);
+                error
+            }
+            BodyError::ChunkSignature => s3_error!(SignatureDoesNotMatch),
+            BodyError::Framing => s3_error!(IncompleteBody, "The request body terminated unexpectedly"),
+            BodyError::Digest(error) => checksum_error(*error),
+        }
+    }
+}
+
+/// What AWS says of retention and legal holds where no lock was configured.
+pub fn missing_lock_configuration() -> S3Error {
+    s3_error!(InvalidRequest, "Bucket is missing Object Lock Configuration")
+}
+
+/// What is said of a master key that is not there.
+fn no_such_master_key(name: &str) -> S3Error {
+    let code = S3ErrorCode::Custom("KMS.NotFoundException".into());
+    let mut error = S3Error::with_message(code, format!("This server has no master key with the name '{name}'."));
+    error.set_status_code(http::StatusCode::BAD_REQUEST);
+    error
+}
+
+/// A body that ends without what `x-amz-trailer` promised.
+fn missing_trailer() -> S3Error {
+    let mut error = S3Error::with_message(
+        S3ErrorCode::Custom("MalformedTrailerError".into()),
+        "The request contained trailing data that was not well-formed or did not conform to our published schema.",
+    );
+    error.set_status_code(http::StatusCode::BAD_REQUEST);
+    error
+}
+
+/// 507, because repeating the request does not help until space is freed.
+fn insufficient_capacity() -> S3Error {
+    let message = "The storage drives are full. Reads and deletes still work; delete objects or add drives.";
+    let mut error = S3Error::with_message(S3ErrorCode::Custom("InsufficientCapacity".into()), message);
+    error.set_status_code(StatusCode::INSUFFICIENT_STORAGE);
+    error
+}
+
+/// AWS has no quotas for buckets. This is what others that have them say; clients do not repeat what is answered with 403.
+fn quota_exceeded(refused: &Refusal) -> S3Error {
+    let mut error = S3Error::with_message(S3ErrorCode::Custom("QuotaExceeded".into()), refused.to_string());
+    error.set_status_code(StatusCode::FORBIDDEN);
+    error
+}
+
+/// A delete marker has nothing to read. Asked for as the newest version it is a key that is not there; asked for by its
+/// id it is something that can only be deleted.
+fn marker_error(version_id: &str, named: Option<WallTime>) -> S3Error {
+    let version_id = HeaderValue::try_from(version_id).expect("digits and letters are a header's value");
+    let marker = [("x-amz-delete-marker", HeaderValue::from_static("true")), ("x-amz-version-id", version_id)];
+    let mut headers = with_headers(marker);
+    let mut error = match named {
+        None => s3_error!(NoSuchKey),
+        Some(modified) => {
+            headers.insert(header::ALLOW, HeaderValue::from_static("DELETE"));
+            headers.insert(header::LAST_MODIFIED, http_date(modified));
+            s3_error!(MethodNotAllowed)
+        }
+    };
+    error.set_headers(headers);
+    error
+}
+
+/// s3s replaces all headers of an error by those that are set, so its content type is among them.
+fn with_headers<const N: usize>(headers: [(&'static str, HeaderValue); N]) -> HeaderMap {
+    let xml = (header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
+    headers.into_iter().map(|(name, value)| (http::HeaderName::from_static(name), value)).chain([xml]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn faults_have_the_codes_and_statuses_of_s3() {
+        let etag = Etag { md5: [0; 16], parts: None };
+        let quota = Refusal::QuotaExceeded { most: 5, unit: cairn_state_machine::outcome::QuotaUnit::Bytes };
+        for (fault, code, status) in [
+            (GatewayError::Object(ObjectError::NoSuchBucket), "NoSuchBucket", 404),
+            (GatewayError::Object(ObjectError::NoSuchKey), "NoSuchKey", 404),
+            (
+                GatewayError::Object(ObjectError::DeleteMarker { version_id: "null".into(), named: None }),
+                "NoSuchKey",
+                404,
+            ),
+            (
+                GatewayError::Object(ObjectError::DeleteMarker { version_id: "null".into(), named: Some(WallTime(0)) }),
+                "MethodNotAllowed",
+                405,
+            ),
+            (GatewayError::Object(ObjectError::PreconditionFailed), "PreconditionFailed", 412),
+            (GatewayError::NotModified { etag, modified: WallTime(0) }, "NotModified", 304),
+            (GatewayError::InvalidRange { size: 5 }, "InvalidRange", 416),
+            (GatewayError::Object(ObjectError::Busy), "SlowDown", 503),
+            (GatewayError::from(Refusal::InsufficientCapacity), "InsufficientCapacity", 507),
+            (ObjectError::from(cairn_placement::PlaceError::Full).into(), "InsufficientCapacity", 507),
+            (GatewayError::Object(ObjectError::TooFewDrives(None)), "ServiceUnavailable", 503),
+            (GatewayError::Object(ObjectError::NoMasterKey { name: "gone".into() }), "KMS.NotFoundException", 400),
+            (GatewayError::Object(ObjectError::Unknown(String::new())), "ServiceUnavailable", 503),
+            (GatewayError::Body(BodyError::Incomplete), "IncompleteBody", 400),
+            (GatewayError::Body(BodyError::TooLarge), "EntityTooLarge", 400),
+            (GatewayError::from(Refusal::BucketNotEmpty), "BucketNotEmpty", 409),
+            (GatewayError::from(Refusal::Locked), "AccessDenied", 403),
+            (GatewayError::from(quota), "QuotaExceeded", 403),
+            (GatewayError::from(Refusal::TooManyBuckets { limit: 1 }), "TooManyBuckets", 400),
+            (GatewayError::from(Refusal::NoLock), "InvalidRequest", 400),
+            (GatewayError::from(Refusal::VersioningRequired), "InvalidBucketState", 409),
+            (GatewayError::from(Refusal::LeaseHeld), "InternalError", 500),
+        ] {
+            let error = S3Error::from(fault);
+            assert_eq!((error.code().as_str(), error.status_code().unwrap().as_u16()), (code, status));
+        }
+    }
+
+    #[test]
+    fn answers_that_carry_headers_carry_them() {
+        let error = S3Error::from(GatewayError::InvalidRange { size: 5 });
+        assert_eq!(error.headers().unwrap()["content-range"], "bytes */5");
+        let etag = Etag { md5: [0xAB; 16], parts: Some(2) };
+        let error = S3Error::from(GatewayError::NotModified { etag, modified: WallTime(0) });
+        assert_eq!(error.headers().unwrap()["etag"], "\"abababababababababababababababab-2\"");
+        assert_eq!(error.headers().unwrap()["last-modified"], "Thu, 01 Jan 1970 00:00:00 GMT");
+    }
+}

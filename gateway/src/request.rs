@@ -1,0 +1,12 @@
+//! The path of a request through the gateway: routing, admission, and dispatch to an S3 operation.
+//!
+//! Start with [`service`]. Every route to an S3 operation passes [`admission`].
+
+pub mod admin_route;
+pub mod admission;
+pub mod dispatch;
+pub mod fast_path;
+mod normalize;
+pub mod route;
+pub mod service;
+pub mod validate;

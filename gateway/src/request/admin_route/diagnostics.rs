@@ -1,0 +1,131 @@
+//! The read-only diagnostic requests that are served without a quorum.
+//!
+//! ```text
+//! GET status | nodes | raft -> root key in the local rows? -- yes -> quorum? -- yes -> the normal path, which authenticates again
+//!                                         |                             +------ no --> 503 with a report from local state
+//!                                         +-- no -> quorum? yes: the normal path; no: 403
+//! ```
+//! This is the only place where rows of unbounded age authenticate a request, and the only thing that it can return is the report.
+//! See `docs/adr/0060-diagnostics-without-a-quorum.md`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_iam::SecretCipher;
+use cairn_state_machine::rows::access_key::{ACCESS_KEY_ID_BYTES_MAX, AccessKeyRow};
+use cairn_state_machine::{Row, RowSource};
+use http::{HeaderValue, Method, StatusCode, header, request};
+use s3s::{Body, HttpResponse, s3_error};
+
+use crate::authn::sigv4::fast_verify::{SigV4Signature, SignatureContext};
+use crate::authn::sigv4::signing_key::SigningKey;
+use crate::http::body::BodyMonitor;
+use crate::http::{metrics, query_string};
+use crate::protocol::response;
+use crate::request::admin_route::{ADMIN_PREFIX, AdminApi};
+use crate::request::service::Service;
+
+/// An HTTP response of the gateway.
+pub type Response = HttpResponse;
+
+/// The paths below [`ADMIN_PREFIX`] that are served without a quorum.
+const PATHS: [&str; 3] = ["status", "nodes", "raft"];
+
+/// How long a request that the local rows reject waits for current rows, which might accept it.
+const CURRENT_ROWS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What the gateway needs to serve diagnostics without a quorum.
+pub struct Diagnostics {
+    /// Produces the report.
+    pub api: Arc<dyn AdminApi>,
+    /// Decrypts the secrets of access keys.
+    pub sealer: SecretCipher,
+}
+
+impl core::fmt::Debug for Diagnostics {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.write_str("Diagnostics(..)")
+    }
+}
+
+/// The result of checking a request against the local rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LocalCaller {
+    /// The signature is valid and is that of a root key.
+    Root,
+    /// The key is unknown or is not a root key, or the signature is wrong.
+    Rejected,
+    /// The request is unsigned, or signed in a way that only the normal path verifies.
+    Unverified,
+}
+
+/// Whether a request is one of the diagnostic requests.
+pub fn is_match(head: &request::Parts) -> bool {
+    head.uri.path().strip_prefix(ADMIN_PREFIX).is_some_and(|path| PATHS.contains(&path)) && head.method == Method::GET
+}
+
+/// Checks a request's signature against rows that may be stale.
+pub fn authenticate(
+    head: &request::Parts,
+    around: SignatureContext<'_>,
+    rows: &impl RowSource,
+    sealer: &SecretCipher,
+) -> LocalCaller {
+    let Ok(pairs) = query_string::pairs(head.uri.query().unwrap_or_default()) else { return LocalCaller::Unverified };
+    let Some(usual) = SigV4Signature::from_request(head, &pairs, around) else { return LocalCaller::Unverified };
+    if usual.access_key.is_empty() || usual.access_key.len() > ACCESS_KEY_ID_BYTES_MAX {
+        return LocalCaller::Rejected;
+    }
+    let secret = match AccessKeyRow::get(rows, &usual.access_key.to_owned()) {
+        Ok(Some(row)) if row.root => {
+            sealer.decrypt(usual.access_key, &row.sealed_secret).map_err(|error| error.to_string())
+        }
+        Ok(_) => return LocalCaller::Rejected,
+        Err(error) => Err(error.to_string()),
+    };
+    match secret {
+        Ok(secret) if usual.verify(&SigningKey::derive(&secret, usual.day, usual.region)) => LocalCaller::Root,
+        Ok(_) => LocalCaller::Rejected,
+        Err(error) => {
+            tracing::error!(error, "cannot read an access key from the local metadata");
+            LocalCaller::Rejected
+        }
+    }
+}
+
+/// The response for a caller that is not [`LocalCaller::Root`].
+pub fn denied() -> HttpResponse {
+    response::from_error(s3_error!(
+        AccessDenied,
+        "The administration is for root keys. The key was checked against this node's local state, which may be stale."
+    ))
+}
+
+/// The response that carries a report. Its status is 503, so that no client mistakes it for the current state.
+pub fn reported(report: Bytes) -> HttpResponse {
+    let mut response = HttpResponse::new(Body::from(report));
+    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+/// Serves a diagnostic request if there is no quorum. `None` sends it down the normal path.
+pub(crate) async fn serve(service: &Service, head: &request::Parts, watch: &BodyMonitor) -> Option<HttpResponse> {
+    if !super::is_match(&service.hosts, &head.uri, &head.headers) {
+        return None;
+    }
+    let Diagnostics { api, sealer } = &service.diagnostics;
+    let around = service.authenticator.signature_context(watch.has_ended());
+    let caller = authenticate(head, around, &service.client.read_stale(), sealer);
+    let response = match caller {
+        LocalCaller::Root => reported(api.report_without_quorum().await?),
+        LocalCaller::Rejected => match tokio::time::timeout(CURRENT_ROWS_TIMEOUT, service.client.read()).await {
+            Ok(Ok(_)) => return None,
+            Ok(Err(_)) | Err(_) => denied(),
+        },
+        LocalCaller::Unverified => return None,
+    };
+    watch.set_operation(metrics::ADMINISTRATION);
+    Some(response)
+}

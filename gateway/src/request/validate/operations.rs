@@ -1,0 +1,477 @@
+//! The operations that are built, with the parameters and headers that each of them honours. What does not stand here
+//! does not happen.
+
+use cairn_core::units::{KIB, MIB};
+use cairn_objects::checksum::ExpectedDigests;
+use http::HeaderMap;
+use s3s::{S3Result, s3_error};
+
+use crate::protocol::checksum_headers;
+use crate::s3::bucket::unsupported;
+
+/// What an operation's body is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BodyKind {
+    /// It has none; one that is sent is not read.
+    None,
+    /// A short XML document of at most so many bytes, whose digests are checked as it is read.
+    Xml {
+        /// How many bytes at most.
+        bytes_max: u64,
+    },
+    /// The bytes of an object, streamed.
+    Object,
+    /// The bytes of a part of one, streamed. What is said of the object was said before.
+    Part,
+}
+
+/// One operation that is built.
+#[derive(Debug)]
+pub struct OperationSpec {
+    /// As s3s calls it.
+    pub name: &'static str,
+    /// The query parameters it honours, beside those of a signature.
+    pub query: &'static [&'static str],
+    /// The `x-amz-*` headers it honours, beside those that every operation does; `*` at the end stands for whatever follows.
+    pub headers: &'static [&'static str],
+    /// What its body is.
+    pub body: BodyKind,
+}
+
+impl OperationSpec {
+    /// What a request says about its body. Of a completion the checksums are those of the object that it makes.
+    pub fn expected_digests(&self, headers: &HeaderMap) -> S3Result<ExpectedDigests> {
+        match self.name {
+            COMPLETE => checksum_headers::md5_only(headers),
+            _ => checksum_headers::from_headers(headers),
+        }
+    }
+
+    /// The memory that an XML body of so many bytes takes: the document, and what it is parsed into.
+    pub fn parse_memory(&self, bytes: u64) -> u64 {
+        match self.name {
+            COMPLETE => COMPLETE_MEMORY_FACTOR * bytes,
+            // Includes the result, which escapes each key (up to six times its length) and adds an outcome to it.
+            "DeleteObjects" => 10 * bytes,
+            _ => 2 * bytes,
+        }
+    }
+}
+
+const COMPLETE: &str = "CompleteMultipartUpload";
+
+const LIST_HEADERS: &[&str] = &["x-amz-optional-object-attributes", "x-amz-request-payer"];
+
+const LIST: &[&str] = &["delimiter", "encoding-type", "marker", "max-keys", "prefix"];
+
+const LIST_V2: &[&str] = &[
+    "continuation-token",
+    "delimiter",
+    "encoding-type",
+    "fetch-owner",
+    "list-type",
+    "max-keys",
+    "prefix",
+    "start-after",
+];
+
+const LIST_VERSIONS: &[&str] =
+    &["delimiter", "encoding-type", "key-marker", "max-keys", "prefix", "version-id-marker", "versions"];
+
+const READ: &[&str] = &[
+    "partNumber",
+    "response-cache-control",
+    "response-content-disposition",
+    "response-content-encoding",
+    "response-content-language",
+    "response-content-type",
+    "response-expires",
+    "versionId",
+];
+
+const READ_HEADERS: &[&str] =
+    &["x-amz-checksum-mode", "x-amz-request-payer", "x-amz-server-side-encryption-customer-*"];
+
+const COPY_HEADERS: &[&str] = &[
+    "x-amz-acl",
+    "x-amz-checksum-algorithm",
+    "x-amz-copy-source",
+    "x-amz-copy-source-if-*",
+    "x-amz-copy-source-server-side-encryption-customer-*",
+    "x-amz-grant-*",
+    "x-amz-meta-*",
+    "x-amz-metadata-directive",
+    "x-amz-object-annotation-directive",
+    "x-amz-object-lock-*",
+    "x-amz-request-payer",
+    "x-amz-server-side-encryption",
+    "x-amz-server-side-encryption-aws-kms-key-id",
+    "x-amz-server-side-encryption-bucket-key-enabled",
+    "x-amz-server-side-encryption-customer-*",
+    "x-amz-source-expected-bucket-owner",
+    "x-amz-storage-class",
+    "x-amz-tagging",
+    "x-amz-tagging-directive",
+    "x-amz-website-redirect-location",
+];
+
+/// A short document.
+const DOCUMENT: BodyKind = BodyKind::Xml { bytes_max: 64 * KIB };
+
+/// 10,000 parts, each a number, a tag and a checksum, with the elements around them and room for spaces.
+const COMPLETE_BYTES_MAX: u64 = 3 * MIB;
+
+/// s3s makes 280 bytes of a part, and doubles its list of them as it grows, whatever a part says. The shortest has seven.
+const COMPLETE_MEMORY_FACTOR: u64 = 2 * 280 / 7;
+
+const CREATE_UPLOAD_HEADERS: &[&str] = &[
+    "x-amz-acl",
+    "x-amz-checksum-algorithm",
+    "x-amz-checksum-type",
+    "x-amz-grant-*",
+    "x-amz-meta-*",
+    "x-amz-metadata-directive",
+    "x-amz-object-lock-*",
+    "x-amz-request-payer",
+    "x-amz-server-side-encryption",
+    "x-amz-server-side-encryption-aws-kms-key-id",
+    "x-amz-server-side-encryption-bucket-key-enabled",
+    "x-amz-server-side-encryption-customer-*",
+    "x-amz-storage-class",
+    "x-amz-tagging",
+    "x-amz-website-redirect-location",
+];
+
+const PART_COPY_HEADERS: &[&str] = &[
+    "x-amz-copy-source",
+    "x-amz-copy-source-if-*",
+    "x-amz-copy-source-range",
+    "x-amz-copy-source-server-side-encryption-customer-*",
+    "x-amz-request-payer",
+    "x-amz-server-side-encryption",
+    "x-amz-server-side-encryption-aws-kms-key-id",
+    "x-amz-server-side-encryption-customer-*",
+    "x-amz-source-expected-bucket-owner",
+];
+
+const LIST_UPLOADS: &[&str] =
+    &["delimiter", "encoding-type", "key-marker", "max-uploads", "prefix", "upload-id-marker", "uploads"];
+
+/// 1,000 keys of 1,024 bytes, each byte up to six characters of XML, and the elements around them.
+const DELETE_OBJECTS_BYTES_MAX: u64 = 8 * MIB;
+
+const OPERATIONS: &[OperationSpec] = &[
+    // They are searched in this order: first what most requests are.
+    OperationSpec { name: "GetObject", query: READ, headers: READ_HEADERS, body: BodyKind::None },
+    OperationSpec { name: "HeadObject", query: READ, headers: READ_HEADERS, body: BodyKind::None },
+    OperationSpec {
+        name: "PutObject",
+        query: &[],
+        headers: &[
+            "x-amz-acl",
+            "x-amz-checksum-type",
+            "x-amz-decoded-content-length",
+            "x-amz-grant-*",
+            "x-amz-metadata-directive",
+            "x-amz-object-lock-*",
+            "x-amz-request-payer",
+            "x-amz-server-side-encryption",
+            "x-amz-server-side-encryption-aws-kms-key-id",
+            "x-amz-server-side-encryption-bucket-key-enabled",
+            "x-amz-server-side-encryption-customer-*",
+            "x-amz-storage-class",
+            "x-amz-tagging",
+            "x-amz-website-redirect-location",
+        ],
+        body: BodyKind::Object,
+    },
+    OperationSpec {
+        name: "ListBuckets",
+        query: &["bucket-region", "continuation-token", "max-buckets", "prefix"],
+        headers: &[],
+        body: BodyKind::None,
+    },
+    OperationSpec {
+        name: "CreateBucket",
+        query: &[],
+        headers: &["x-amz-acl", "x-amz-bucket-object-lock-enabled", "x-amz-grant-*", "x-amz-object-ownership"],
+        body: DOCUMENT,
+    },
+    OperationSpec { name: "HeadBucket", query: &[], headers: &[], body: BodyKind::None },
+    OperationSpec { name: "DeleteBucket", query: &[], headers: &[], body: BodyKind::None },
+    OperationSpec { name: "GetBucketLocation", query: &["location"], headers: &[], body: BodyKind::None },
+    OperationSpec { name: "ListObjects", query: LIST, headers: LIST_HEADERS, body: BodyKind::None },
+    OperationSpec { name: "ListObjectsV2", query: LIST_V2, headers: LIST_HEADERS, body: BodyKind::None },
+    OperationSpec { name: "ListObjectVersions", query: LIST_VERSIONS, headers: LIST_HEADERS, body: BodyKind::None },
+    OperationSpec { name: "GetBucketVersioning", query: &["versioning"], headers: &[], body: BodyKind::None },
+    OperationSpec { name: "PutBucketVersioning", query: &["versioning"], headers: &[], body: DOCUMENT },
+    OperationSpec { name: "GetBucketTagging", query: &["tagging"], headers: &[], body: BodyKind::None },
+    OperationSpec { name: "PutBucketTagging", query: &["tagging"], headers: &[], body: DOCUMENT },
+    OperationSpec { name: "DeleteBucketTagging", query: &["tagging"], headers: &[], body: BodyKind::None },
+    OperationSpec { name: "GetBucketPolicy", query: &["policy"], headers: &[], body: BodyKind::None },
+    OperationSpec { name: "GetBucketPolicyStatus", query: &["policyStatus"], headers: &[], body: BodyKind::None },
+    OperationSpec { name: "PutBucketPolicy", query: &["policy"], headers: &[], body: DOCUMENT },
+    OperationSpec { name: "DeleteBucketPolicy", query: &["policy"], headers: &[], body: BodyKind::None },
+    OperationSpec { name: "GetPublicAccessBlock", query: &["publicAccessBlock"], headers: &[], body: BodyKind::None },
+    OperationSpec { name: "PutPublicAccessBlock", query: &["publicAccessBlock"], headers: &[], body: DOCUMENT },
+    OperationSpec {
+        name: "DeletePublicAccessBlock",
+        query: &["publicAccessBlock"],
+        headers: &[],
+        body: BodyKind::None,
+    },
+    OperationSpec {
+        name: "GetBucketOwnershipControls",
+        query: &["ownershipControls"],
+        headers: &[],
+        body: BodyKind::None,
+    },
+    OperationSpec { name: "PutBucketOwnershipControls", query: &["ownershipControls"], headers: &[], body: DOCUMENT },
+    OperationSpec {
+        name: "DeleteBucketOwnershipControls",
+        query: &["ownershipControls"],
+        headers: &[],
+        body: BodyKind::None,
+    },
+    OperationSpec {
+        name: "GetBucketLifecycleConfiguration",
+        query: &["lifecycle"],
+        headers: &["x-amz-request-payer"],
+        body: BodyKind::None,
+    },
+    OperationSpec {
+        name: "PutBucketLifecycleConfiguration",
+        query: &["lifecycle"],
+        headers: &["x-amz-request-payer", "x-amz-transition-default-minimum-object-size"],
+        body: DOCUMENT,
+    },
+    OperationSpec { name: "DeleteBucketLifecycle", query: &["lifecycle"], headers: &[], body: BodyKind::None },
+    OperationSpec { name: "GetBucketWebsite", query: &["website"], headers: &[], body: BodyKind::None },
+    OperationSpec { name: "PutBucketWebsite", query: &["website"], headers: &[], body: DOCUMENT },
+    OperationSpec { name: "DeleteBucketWebsite", query: &["website"], headers: &[], body: BodyKind::None },
+    OperationSpec { name: "GetBucketEncryption", query: &["encryption"], headers: &[], body: BodyKind::None },
+    OperationSpec { name: "PutBucketEncryption", query: &["encryption"], headers: &[], body: DOCUMENT },
+    OperationSpec { name: "DeleteBucketEncryption", query: &["encryption"], headers: &[], body: BodyKind::None },
+    OperationSpec { name: "GetBucketCors", query: &["cors"], headers: &[], body: BodyKind::None },
+    OperationSpec { name: "PutBucketCors", query: &["cors"], headers: &[], body: DOCUMENT },
+    OperationSpec { name: "DeleteBucketCors", query: &["cors"], headers: &[], body: BodyKind::None },
+    OperationSpec { name: "PutBucketLogging", query: &["logging"], headers: &[], body: DOCUMENT },
+    OperationSpec {
+        name: "PutBucketNotificationConfiguration",
+        query: &["notification"],
+        headers: &["x-amz-skip-destination-validation"],
+        body: DOCUMENT,
+    },
+    OperationSpec { name: "PutBucketRequestPayment", query: &["requestPayment"], headers: &[], body: DOCUMENT },
+    OperationSpec { name: "PutBucketAccelerateConfiguration", query: &["accelerate"], headers: &[], body: DOCUMENT },
+    OperationSpec { name: "PutBucketAbac", query: &["abac"], headers: &[], body: DOCUMENT },
+    OperationSpec { name: "GetObjectLockConfiguration", query: &["object-lock"], headers: &[], body: BodyKind::None },
+    OperationSpec {
+        name: "PutObjectLockConfiguration",
+        query: &["object-lock"],
+        headers: &["x-amz-request-payer"],
+        body: DOCUMENT,
+    },
+    OperationSpec {
+        name: "GetObjectRetention",
+        query: &["retention", "versionId"],
+        headers: &["x-amz-request-payer"],
+        body: BodyKind::None,
+    },
+    OperationSpec {
+        name: "PutObjectRetention",
+        query: &["retention", "versionId"],
+        headers: &["x-amz-bypass-governance-retention", "x-amz-request-payer"],
+        body: DOCUMENT,
+    },
+    OperationSpec {
+        name: "GetObjectLegalHold",
+        query: &["legal-hold", "versionId"],
+        headers: &["x-amz-request-payer"],
+        body: BodyKind::None,
+    },
+    OperationSpec {
+        name: "PutObjectLegalHold",
+        query: &["legal-hold", "versionId"],
+        headers: &["x-amz-request-payer"],
+        body: DOCUMENT,
+    },
+    OperationSpec { name: "GetBucketAcl", query: &["acl"], headers: &[], body: BodyKind::None },
+    OperationSpec { name: "PutBucketAcl", query: &["acl"], headers: &["x-amz-acl", "x-amz-grant-*"], body: DOCUMENT },
+    OperationSpec {
+        name: "DeleteObjects",
+        query: &["delete"],
+        headers: &["x-amz-bypass-governance-retention", "x-amz-request-payer"],
+        body: BodyKind::Xml { bytes_max: DELETE_OBJECTS_BYTES_MAX },
+    },
+    OperationSpec { name: "CopyObject", query: &[], headers: COPY_HEADERS, body: BodyKind::None },
+    OperationSpec {
+        name: "GetObjectTagging",
+        query: &["tagging", "versionId"],
+        headers: &["x-amz-request-payer"],
+        body: BodyKind::None,
+    },
+    OperationSpec {
+        name: "PutObjectTagging",
+        query: &["tagging", "versionId"],
+        headers: &["x-amz-request-payer"],
+        body: DOCUMENT,
+    },
+    OperationSpec { name: "DeleteObjectTagging", query: &["tagging", "versionId"], headers: &[], body: BodyKind::None },
+    OperationSpec {
+        name: "ListObjectAnnotations",
+        query: &["annotation", "annotation-prefix", "continuation-token", "max-annotation-results", "versionId"],
+        headers: &["x-amz-request-payer"],
+        body: BodyKind::None,
+    },
+    OperationSpec {
+        name: "GetObjectAcl",
+        query: &["acl", "versionId"],
+        headers: &["x-amz-request-payer"],
+        body: BodyKind::None,
+    },
+    OperationSpec {
+        name: "PutObjectAcl",
+        query: &["acl", "versionId"],
+        headers: &["x-amz-acl", "x-amz-grant-*", "x-amz-request-payer"],
+        body: DOCUMENT,
+    },
+    OperationSpec {
+        name: "GetObjectAttributes",
+        query: &["attributes", "versionId"],
+        headers: &[
+            "x-amz-max-parts",
+            "x-amz-object-attributes",
+            "x-amz-part-number-marker",
+            "x-amz-request-payer",
+            "x-amz-server-side-encryption-customer-*",
+        ],
+        body: BodyKind::None,
+    },
+    OperationSpec {
+        name: "CreateMultipartUpload",
+        query: &["uploads"],
+        headers: CREATE_UPLOAD_HEADERS,
+        body: BodyKind::None,
+    },
+    OperationSpec {
+        name: "UploadPart",
+        query: &["partNumber", "uploadId"],
+        headers: &[
+            "x-amz-checksum-type",
+            "x-amz-decoded-content-length",
+            "x-amz-request-payer",
+            "x-amz-server-side-encryption",
+            "x-amz-server-side-encryption-aws-kms-key-id",
+            "x-amz-server-side-encryption-customer-*",
+        ],
+        body: BodyKind::Part,
+    },
+    OperationSpec {
+        name: "UploadPartCopy",
+        query: &["partNumber", "uploadId"],
+        headers: PART_COPY_HEADERS,
+        body: BodyKind::None,
+    },
+    OperationSpec {
+        name: COMPLETE,
+        query: &["uploadId"],
+        headers: &[
+            "x-amz-checksum-type",
+            "x-amz-mp-object-size",
+            "x-amz-request-payer",
+            "x-amz-server-side-encryption",
+            "x-amz-server-side-encryption-aws-kms-key-id",
+            "x-amz-server-side-encryption-customer-*",
+        ],
+        body: BodyKind::Xml { bytes_max: COMPLETE_BYTES_MAX },
+    },
+    OperationSpec {
+        name: "AbortMultipartUpload",
+        query: &["uploadId"],
+        headers: &["x-amz-request-payer"],
+        body: BodyKind::None,
+    },
+    OperationSpec {
+        name: "ListParts",
+        query: &["max-parts", "part-number-marker", "uploadId"],
+        headers: &["x-amz-request-payer", "x-amz-server-side-encryption-customer-*"],
+        body: BodyKind::None,
+    },
+    OperationSpec {
+        name: "ListMultipartUploads",
+        query: LIST_UPLOADS,
+        headers: &["x-amz-request-payer"],
+        body: BodyKind::None,
+    },
+    OperationSpec {
+        name: "DeleteObject",
+        query: &["versionId"],
+        headers: &[
+            "x-amz-bypass-governance-retention",
+            "x-amz-if-match-last-modified-time",
+            "x-amz-if-match-size",
+            "x-amz-request-payer",
+        ],
+        body: BodyKind::None,
+    },
+];
+
+/// The names of all operations that are built.
+pub fn names() -> impl Iterator<Item = &'static str> {
+    OPERATIONS.iter().chain(UNSUPPORTED_CONFIGURATIONS).map(|shape| shape.name)
+}
+
+/// The shape of an operation, or the answer that it is not built.
+pub fn find(name: &str) -> S3Result<&'static OperationSpec> {
+    OPERATIONS
+        .iter()
+        .chain(UNSUPPORTED_CONFIGURATIONS)
+        .find(|shape| shape.name == name)
+        .ok_or_else(|| s3_error!(NotImplemented, "The operation {name} is not implemented."))
+}
+
+macro_rules! shapes {
+    ($($name:literal [$($query:literal),*] $body:expr, $method:ident($input:ident) -> $output:ident = $answer:expr;)*) => {
+        /// The shapes of these operations.
+        const UNSUPPORTED_CONFIGURATIONS: &[OperationSpec] =
+            &[$(OperationSpec { name: $name, query: &[$($query),*], headers: &["x-amz-request-payer"], body: $body }),*];
+    };
+}
+
+unsupported::table!(shapes);
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::authz::requirements;
+
+    #[test]
+    fn what_is_not_built_says_so() {
+        assert_eq!(find("GetObject").unwrap().name, "GetObject");
+        for name in ["CreateSession", "RenameObject", "RestoreObject", "PutBucketReplication", ""] {
+            assert_eq!(find(name).unwrap_err().code().as_str(), "NotImplemented", "{name}");
+        }
+    }
+
+    #[test]
+    fn a_list_of_parts_is_reserved_for() {
+        let part = size_of::<s3s::dto::CompletedPart>() as u64;
+        assert!(2 * part <= COMPLETE_MEMORY_FACTOR * "<Part/>".len() as u64, "{part} bytes");
+    }
+
+    #[test]
+    fn every_supported_operation_has_a_requirement() {
+        for name in names() {
+            assert!(requirements::for_operation(name).is_some(), "{name} would be for root alone");
+        }
+        assert_eq!(requirements::for_operation("MadeUp"), None);
+    }
+
+    #[test]
+    fn names_stand_once() {
+        let all: Vec<_> = names().collect();
+        for (at, name) in all.iter().enumerate() {
+            assert!(!all[..at].contains(name), "{name}");
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! How new objects of a bucket are encrypted, unless their request says another way.
+
+use cairn_objects::encryption::{AES256, KMS};
+use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
+use cairn_state_machine::rows::encryption::{DefaultEncryption, KeyHolder};
+use s3s::dto::{
+    GetBucketEncryptionOutput, PutBucketEncryptionInput, ServerSideEncryption, ServerSideEncryptionByDefault,
+    ServerSideEncryptionConfiguration, ServerSideEncryptionRule,
+};
+use s3s::{S3ErrorCode, S3Result, s3_error};
+
+use crate::authz::authorized_write::AuthorizedWrite;
+use crate::authz::decision::Decision;
+use crate::context::Context;
+use crate::protocol::error::GatewayError;
+use crate::s3::bucket::unsupported;
+
+/// Says how.
+pub fn get(decision: &Decision) -> Result<GetBucketEncryptionOutput, GatewayError> {
+    match decision.config(ConfigKind::Encryption)? {
+        Some(BucketConfig::Encryption(encryption)) => Ok(GetBucketEncryptionOutput {
+            server_side_encryption_configuration: Some(ServerSideEncryptionConfiguration {
+                rules: vec![shown(encryption)],
+            }),
+        }),
+        _ => Err(unsupported::not_found(
+            S3ErrorCode::ServerSideEncryptionConfigurationNotFoundError,
+            "The server side encryption configuration was not found",
+        )
+        .into()),
+    }
+}
+
+/// Has them encrypted like this from now on.
+pub async fn put(
+    context: &Context,
+    mut authorized: AuthorizedWrite,
+    input: PutBucketEncryptionInput,
+) -> Result<(), GatewayError> {
+    let encryption = understood(input.server_side_encryption_configuration)?;
+    // Whether there is a key of that name is seen by whoever puts something, as on AWS. Without any nobody could.
+    context.objects.keys().first()?;
+    authorized.put_config(BucketConfig::Encryption(encryption)).await
+}
+
+fn understood(sent: ServerSideEncryptionConfiguration) -> S3Result<DefaultEncryption> {
+    let [rule] = <[ServerSideEncryptionRule; 1]>::try_from(sent.rules).map_err(|_| s3_error!(MalformedXML))?;
+    // Who blocks none asks for what is.
+    let blocked = rule.blocked_encryption_types.and_then(|blocked| blocked.encryption_type).unwrap_or_default();
+    if blocked.iter().any(|kind| kind.as_str() != "NONE") {
+        return Err(s3_error!(NotImplemented, "BlockedEncryptionTypes is not implemented."));
+    }
+    let chosen = rule.apply_server_side_encryption_by_default.ok_or_else(|| s3_error!(MalformedXML))?;
+    let key = chosen.kms_master_key_id;
+    let holder = match chosen.sse_algorithm.as_str() {
+        AES256 if key.is_some() => {
+            return Err(s3_error!(
+                InvalidArgument,
+                "a KMSMasterKeyID is not applicable if the default sse algorithm is not aws:kms"
+            ));
+        }
+        AES256 => KeyHolder::Server,
+        KMS => KeyHolder::Named,
+        ServerSideEncryption::AWS_KMS_DSSE => {
+            return Err(s3_error!(NotImplemented, "aws:kms:dsse is not implemented."));
+        }
+        _ => return Err(s3_error!(MalformedXML)),
+    };
+    Ok(DefaultEncryption { holder, key, bucket_key: rule.bucket_key_enabled.unwrap_or(false) })
+}
+
+fn shown(DefaultEncryption { holder, key, bucket_key }: DefaultEncryption) -> ServerSideEncryptionRule {
+    let method = match holder {
+        KeyHolder::Named => KMS,
+        KeyHolder::Server | KeyHolder::Customer => AES256,
+    };
+    ServerSideEncryptionRule {
+        apply_server_side_encryption_by_default: Some(ServerSideEncryptionByDefault {
+            kms_master_key_id: key,
+            sse_algorithm: ServerSideEncryption::from_static(method),
+        }),
+        blocked_encryption_types: None,
+        bucket_key_enabled: Some(bucket_key),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use s3s::dto::{BlockedEncryptionTypes, EncryptionType};
+
+    use super::*;
+
+    fn rule(method: &'static str, key: Option<&str>) -> ServerSideEncryptionRule {
+        ServerSideEncryptionRule {
+            apply_server_side_encryption_by_default: Some(ServerSideEncryptionByDefault {
+                kms_master_key_id: key.map(str::to_owned),
+                sse_algorithm: ServerSideEncryption::from_static(method),
+            }),
+            blocked_encryption_types: None,
+            bucket_key_enabled: Some(true),
+        }
+    }
+
+    #[test]
+    fn what_is_understood_is_shown_as_it_was_sent() {
+        for sent in [rule(AES256, None), rule(KMS, None), rule(KMS, Some("alias/mine"))] {
+            let understood = understood(ServerSideEncryptionConfiguration { rules: vec![sent.clone()] }).unwrap();
+            assert!(understood.is_sound());
+            assert_eq!(shown(understood), sent);
+        }
+        let blocking = |kind| ServerSideEncryptionRule {
+            blocked_encryption_types: Some(BlockedEncryptionTypes {
+                encryption_type: Some(vec![EncryptionType::from_static(kind)]),
+            }),
+            ..rule(AES256, None)
+        };
+        assert!(understood(ServerSideEncryptionConfiguration { rules: vec![blocking("NONE")] }).is_ok());
+        for (rules, code) in [
+            (vec![blocking("SSE-C")], "NotImplemented"),
+            (vec![], "MalformedXML"),
+            (vec![rule(AES256, None), rule(KMS, None)], "MalformedXML"),
+            (vec![rule("aes256", None)], "MalformedXML"),
+            (vec![rule(AES256, Some("mine"))], "InvalidArgument"),
+            (vec![rule("aws:kms:dsse", None)], "NotImplemented"),
+            (vec![ServerSideEncryptionRule::default()], "MalformedXML"),
+        ] {
+            let refused = understood(ServerSideEncryptionConfiguration { rules }).unwrap_err();
+            assert_eq!(refused.code().as_str(), code);
+        }
+    }
+}

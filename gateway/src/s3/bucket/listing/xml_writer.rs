@@ -1,0 +1,182 @@
+//! The XML of a page of keys, written straight from its rows. By way of s3s's types and writer, that was a third of a page's time.
+
+use std::fmt::{Display, Write as _};
+
+use cairn_core::WallTime;
+use cairn_objects::checksum;
+use cairn_state_machine::rows::object::Attributes;
+use s3s::dto::Owner;
+use time::UtcDateTime;
+
+use crate::http::url_encoding;
+use crate::protocol::names;
+use crate::protocol::response::PrebuiltBody;
+
+const BEGIN: &str =
+    r#"<?xml version="1.0" encoding="UTF-8"?><ListBucketResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/">"#;
+
+/// About what an object takes whose key is short.
+const ENTRY_BYTES: usize = 320;
+
+/// A document in the making.
+pub struct ListingWriter {
+    xml: String,
+    url: bool,
+}
+
+/// What is shown of an object.
+pub struct ListedObject<'a> {
+    pub key: &'a str,
+    pub modified: WallTime,
+    pub attributes: &'a Attributes,
+    pub class: &'a str,
+    pub owner: Option<&'a Owner>,
+}
+
+impl ListingWriter {
+    /// For so many entries. `url`: whether keys are percent-encoded.
+    pub fn begin(entries: usize, url: bool) -> Self {
+        let mut xml = String::with_capacity((entries + 2) * ENTRY_BYTES);
+        xml.push_str(BEGIN);
+        Self { xml, url }
+    }
+
+    /// Any text, if there is one.
+    pub fn text(&mut self, name: &str, text: Option<&str>) {
+        if let Some(text) = text {
+            self.element(name, |within| within.xml.push_str(&quick_xml::escape::escape(text)));
+        }
+    }
+
+    /// A key or a piece of one, if there is one.
+    pub fn key(&mut self, name: &str, key: Option<&str>) {
+        match key {
+            Some(key) if self.url => self.element(name, |within| url_encoding::append(key, &mut within.xml)),
+            plain => self.text(name, plain),
+        }
+    }
+
+    /// A number or the like, in which nothing needs to be escaped.
+    pub fn value(&mut self, name: &str, value: impl Display) {
+        self.element(name, |within| write!(within.xml, "{value}").expect("a string takes every character"));
+    }
+
+    /// Says how keys are encoded, if they are.
+    pub fn encoding(&mut self) {
+        self.text("EncodingType", self.url.then_some("url"));
+    }
+
+    pub fn common_prefix(&mut self, prefix: &str) {
+        self.element("CommonPrefixes", |within| within.key("Prefix", Some(prefix)));
+    }
+
+    pub fn object(&mut self, listed: &ListedObject<'_>) {
+        let &ListedObject { key, modified, attributes, class, owner } = listed;
+        self.element("Contents", |within| {
+            if let Some(checksum) = &attributes.checksum {
+                let name = checksum::name_and_length(checksum.kind).0.chars().map(|letter| letter.to_ascii_uppercase());
+                within.element("ChecksumAlgorithm", |within| within.xml.extend(name));
+                let kind = names::checksum_type(checksum.parts.is_some());
+                within.element("ChecksumType", |within| within.xml.push_str(kind));
+            }
+            within.value("ETag", format_args!("\"{}\"", attributes.etag));
+            within.key("Key", Some(key));
+            within.element("LastModified", |within| within.moment(modified));
+            if let Some(owner) = owner {
+                within.element("Owner", |within| {
+                    within.text("DisplayName", owner.display_name.as_deref());
+                    within.text("ID", owner.id.as_deref());
+                });
+            }
+            within.value("Size", attributes.size);
+            within.text("StorageClass", Some(class));
+        });
+    }
+
+    pub fn end(mut self) -> PrebuiltBody {
+        self.xml.push_str("</ListBucketResult>");
+        PrebuiltBody(self.xml.into())
+    }
+
+    #[inline]
+    fn element(&mut self, name: &str, content: impl FnOnce(&mut Self)) {
+        self.xml.push('<');
+        self.xml.push_str(name);
+        self.xml.push('>');
+        content(self);
+        self.xml.push_str("</");
+        self.xml.push_str(name);
+        self.xml.push('>');
+    }
+
+    fn moment(&mut self, moment: WallTime) {
+        let at = UtcDateTime::from(moment.to_system());
+        let ((year, month, day), (hour, minute, second, milli)) = (at.to_calendar_date(), at.as_hms_milli());
+        self.digits::<4>(year.unsigned_abs(), '-');
+        for (number, behind) in [(month.into(), '-'), (day, 'T'), (hour, ':'), (minute, ':'), (second, '.')] {
+            self.digits::<2>(u32::from(number), behind);
+        }
+        self.digits::<3>(milli.into(), 'Z');
+    }
+
+    fn digits<const COUNT: u32>(&mut self, number: u32, behind: char) {
+        for place in (0..COUNT).rev() {
+            self.xml.push(char::from(b'0' + (number / 10u32.pow(place) % 10) as u8));
+        }
+        self.xml.push(behind);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_state_machine::rows::object::{Checksum, ChecksumKind, Etag};
+    use cairn_state_machine::rows::profile::ProfileId;
+    use proptest::prelude::*;
+    use s3s::dto::{CommonPrefix, ListObjectsV2Output, Object};
+    use s3s::xml::{Serialize as _, Serializer};
+
+    use super::*;
+    use crate::s3::bucket::listing::{checksum, encoded, encoding};
+    use crate::s3::object::attributes::ObjectHeaders;
+
+    proptest! {
+        #[test]
+        fn it_is_what_s3s_would_write(
+            text in "[ -~\t\n\rä€]{0,24}",
+            (millis, size) in (0..253_402_300_800_000u64, 0..5u64 << 40),
+            parts in proptest::option::of(1..=10_000u16),
+            (md5, url, summed, owned) in any::<([u8; 16], bool, bool, bool)>(),
+        ) {
+            let sum = summed.then(|| Checksum { kind: ChecksumKind::Crc32c, digest: vec![0; 4], parts });
+            let attributes = &ObjectHeaders::default().attributes(ProfileId::STANDARD, size, Etag { md5, parts }, sum);
+            let owner = owned.then(|| Owner { display_name: Some(text.clone()), id: Some("1".into()) });
+            let (mut ours, modified) = (ListingWriter::begin(2, url), WallTime(millis));
+            ours.object(&ListedObject { key: &text, modified, attributes, class: &text, owner: owner.as_ref() });
+            ours.common_prefix(&text);
+            ours.encoding();
+
+            let (checksum_algorithm, checksum_type) = checksum(attributes);
+            let object = Object {
+                checksum_algorithm,
+                checksum_type,
+                e_tag: Some(names::etag(&attributes.etag)),
+                key: Some(encoded(&text, url)),
+                last_modified: Some(names::timestamp(modified)),
+                owner,
+                size: Some(size as i64),
+                storage_class: Some(text.clone().into()),
+                ..Object::default()
+            };
+            let output = ListObjectsV2Output {
+                contents: Some(vec![object]),
+                common_prefixes: Some(vec![CommonPrefix { prefix: Some(encoded(&text, url)) }]),
+                encoding_type: encoding(url),
+                ..ListObjectsV2Output::default()
+            };
+            let mut theirs = Vec::new();
+            let mut writer = Serializer::new(&mut theirs);
+            writer.decl().and_then(|()| output.serialize(&mut writer)).unwrap();
+            prop_assert_eq!(ours.end().0, bytes::Bytes::from(theirs));
+        }
+    }
+}

@@ -1,0 +1,277 @@
+//! What a bucket is as a website: put, told, taken away. Served by [`crate::web::website`].
+
+use cairn_state_machine::rows::config::{BucketConfig, CONFIG_BYTES_MAX, ConfigKind};
+use cairn_state_machine::rows::website::{Elsewhere, ROUTING_RULES_MAX, RoutingRule, Website};
+use http::HeaderValue;
+use http::uri::Authority;
+use s3s::dto::{
+    Condition, ErrorDocument, GetBucketWebsiteOutput, IndexDocument, Protocol, PutBucketWebsiteInput, Redirect,
+    RedirectAllRequestsTo, RoutingRule as SentRule, WebsiteConfiguration,
+};
+use s3s::{S3Error, S3Result, s3_error};
+
+use crate::authz::authorized_write::AuthorizedWrite;
+use crate::authz::decision::Decision;
+use crate::protocol::error::GatewayError;
+use crate::protocol::names;
+
+/// What is said of a bucket that is none.
+pub fn no_website() -> S3Error {
+    s3_error!(NoSuchWebsiteConfiguration, "The specified bucket does not have a website configuration")
+}
+
+/// Says what it is.
+pub fn get(decision: &Decision) -> Result<GetBucketWebsiteOutput, GatewayError> {
+    let Some(BucketConfig::Website(website)) = decision.config(ConfigKind::Website)? else {
+        return Err(no_website().into());
+    };
+    let WebsiteConfiguration { error_document, index_document, redirect_all_requests_to, routing_rules } =
+        shown(website);
+    Ok(GetBucketWebsiteOutput { error_document, index_document, redirect_all_requests_to, routing_rules })
+}
+
+/// Makes it one.
+pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketWebsiteInput) -> Result<(), GatewayError> {
+    let website = understood(input.website_configuration)?;
+    if website.weight() > CONFIG_BYTES_MAX - 64 {
+        return Err(s3_error!(InvalidRequest, "The website configuration has more than 64 KiB.").into());
+    }
+    authorized.put_config(BucketConfig::Website(website)).await
+}
+
+/// It is none any more. That it was none is no error.
+pub async fn delete(mut authorized: AuthorizedWrite) -> Result<(), GatewayError> {
+    if authorized.peek().await?.config(ConfigKind::Website)?.is_none() {
+        return Ok(());
+    }
+    authorized.remove_config(ConfigKind::Website).await
+}
+
+fn understood(sent: WebsiteConfiguration) -> S3Result<Website> {
+    let WebsiteConfiguration { error_document, index_document, redirect_all_requests_to, routing_rules } = sent;
+    let rules = routing_rules.unwrap_or_default();
+    if let Some(RedirectAllRequestsTo { host_name, protocol }) = redirect_all_requests_to {
+        if index_document.is_some() || error_document.is_some() || !rules.is_empty() {
+            return Err(s3_error!(
+                InvalidArgument,
+                "RedirectAllRequestsTo cannot be provided in conjunction with other Routing Rules."
+            ));
+        }
+        let all_to = Some(Elsewhere { host: host(host_name)?, protocol: protocol.map(protocol_named).transpose()? });
+        return Ok(Website { all_to, ..Website::default() });
+    }
+    let Some(IndexDocument { suffix }) = index_document else {
+        return Err(s3_error!(
+            InvalidArgument,
+            "A value for IndexDocument Suffix must be provided if RedirectAllRequestsTo is empty"
+        ));
+    };
+    if suffix.is_empty() || suffix.contains('/') {
+        return Err(s3_error!(InvalidArgument, "The IndexDocument Suffix is not well formed"));
+    }
+    let error = error_document.map(|document| document.key);
+    if error.as_ref().is_some_and(String::is_empty) {
+        return Err(s3_error!(InvalidArgument, "The ErrorDocument Key is not well formed"));
+    }
+    if rules.len() > ROUTING_RULES_MAX {
+        let count = rules.len();
+        return Err(s3_error!(
+            InvalidRequest,
+            "{count} routing rules provided, the number of routing rules in a website configuration is limited to \
+             {ROUTING_RULES_MAX}."
+        ));
+    }
+    let rules = rules.into_iter().map(rule).collect::<S3Result<_>>()?;
+    Ok(Website { index: Some(suffix), error, all_to: None, rules })
+}
+
+/// Whatever is said here is sent in a header one day.
+fn host(name: String) -> S3Result<String> {
+    match name.parse::<Authority>() {
+        Ok(_) => Ok(name),
+        Err(_) => Err(s3_error!(InvalidArgument, "{} is no host.", names::xml_text(name))),
+    }
+}
+
+fn protocol_named(protocol: Protocol) -> S3Result<String> {
+    match protocol.as_str() {
+        named @ (Protocol::HTTP | Protocol::HTTPS) => Ok(named.to_owned()),
+        _ => Err(s3_error!(
+            InvalidRequest,
+            "Invalid protocol, protocol can be http or https. If not defined the protocol will be selected automatically."
+        )),
+    }
+}
+
+fn status(sent: &str, codes: core::ops::RangeInclusive<u16>, what: &str, valid: &str) -> S3Result<u16> {
+    let status = sent.parse().ok().filter(|status| codes.contains(status));
+    status.ok_or_else(|| {
+        let sent = names::xml_text(sent.to_owned());
+        s3_error!(InvalidRequest, "The provided HTTP {what} code ({sent}) is not valid. Valid codes are {valid}.")
+    })
+}
+
+fn rule(sent: SentRule) -> S3Result<RoutingRule> {
+    let Redirect { host_name, http_redirect_code, protocol, replace_key_prefix_with, replace_key_with } = sent.redirect;
+    let says_nothing = host_name.is_none()
+        && http_redirect_code.is_none()
+        && protocol.is_none()
+        && replace_key_prefix_with.is_none()
+        && replace_key_with.is_none();
+    if says_nothing {
+        return Err(s3_error!(MalformedXML));
+    }
+    if replace_key_prefix_with.is_some() && replace_key_with.is_some() {
+        return Err(s3_error!(InvalidRequest, "You can only define ReplaceKeyPrefix or ReplaceKey but not both."));
+    }
+    let (prefix, failed) = match sent.condition {
+        None => (None, None),
+        Some(Condition { http_error_code_returned_equals: None, key_prefix_equals: None }) => {
+            return Err(s3_error!(
+                InvalidRequest,
+                "Condition cannot be empty. To redirect all requests without a condition, the condition element \
+                 shouldn't be present."
+            ));
+        }
+        Some(condition) => {
+            let failed = condition.http_error_code_returned_equals;
+            (
+                condition.key_prefix_equals,
+                failed.map(|code| status(&code, 400..=599, "error", "4XX or 5XX")).transpose()?,
+            )
+        }
+    };
+    let code = http_redirect_code.map(|code| status(&code, 301..=399, "redirect", "3XX except 300"));
+    Ok(RoutingRule {
+        prefix,
+        failed,
+        host: host_name.map(host).transpose()?,
+        protocol: protocol.map(protocol_named).transpose()?,
+        status: code.transpose()?,
+        prefix_with: replace_key_prefix_with,
+        key_with: replace_key_with,
+    })
+}
+
+fn shown(website: Website) -> WebsiteConfiguration {
+    let Website { index, error, all_to, rules } = website;
+    let rules: Vec<_> = rules.into_iter().map(rule_shown).collect();
+    WebsiteConfiguration {
+        error_document: error.map(|key| ErrorDocument { key }),
+        index_document: index.map(|suffix| IndexDocument { suffix }),
+        redirect_all_requests_to: all_to
+            .map(|to| RedirectAllRequestsTo { host_name: to.host, protocol: to.protocol.map(Protocol::from) }),
+        routing_rules: (!rules.is_empty()).then_some(rules),
+    }
+}
+
+fn rule_shown(rule: RoutingRule) -> SentRule {
+    let RoutingRule { prefix, failed, host, protocol, status, prefix_with, key_with } = rule;
+    let conditioned = prefix.is_some() || failed.is_some();
+    let condition =
+        Condition { http_error_code_returned_equals: failed.map(|code| code.to_string()), key_prefix_equals: prefix };
+    SentRule {
+        condition: conditioned.then_some(condition),
+        redirect: Redirect {
+            host_name: host,
+            http_redirect_code: status.map(|code| code.to_string()),
+            protocol: protocol.map(Protocol::from),
+            replace_key_prefix_with: prefix_with,
+            replace_key_with: key_with,
+        },
+    }
+}
+
+/// Where a redirection leads, as a header carries it; none where it cannot.
+pub fn location(text: &str) -> Option<HeaderValue> {
+    HeaderValue::try_from(text).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sent() -> WebsiteConfiguration {
+        WebsiteConfiguration {
+            error_document: Some(ErrorDocument { key: "errors/all.html".into() }),
+            index_document: Some(IndexDocument { suffix: "index.html".into() }),
+            redirect_all_requests_to: None,
+            routing_rules: None,
+        }
+    }
+
+    fn routed(condition: Option<Condition>, redirect: Redirect) -> WebsiteConfiguration {
+        WebsiteConfiguration { routing_rules: Some(vec![SentRule { condition, redirect }]), ..sent() }
+    }
+
+    fn elsewhere(host: &str, protocol: Option<&'static str>) -> WebsiteConfiguration {
+        let to = RedirectAllRequestsTo { host_name: host.into(), protocol: protocol.map(Protocol::from_static) };
+        WebsiteConfiguration {
+            error_document: None,
+            index_document: None,
+            redirect_all_requests_to: Some(to),
+            routing_rules: None,
+        }
+    }
+
+    fn to(host: &str) -> Redirect {
+        Redirect { host_name: Some(host.into()), ..Redirect::default() }
+    }
+
+    #[test]
+    fn a_website_is_shown_as_it_was_sent() {
+        let failed = |code: &str| {
+            Some(Condition { http_error_code_returned_equals: Some(code.into()), key_prefix_equals: Some("a/".into()) })
+        };
+        let full = Redirect {
+            http_redirect_code: Some("307".into()),
+            protocol: Some(Protocol::from_static("https")),
+            replace_key_prefix_with: Some("b/".into()),
+            ..to("example.org")
+        };
+        for sound in [
+            sent(),
+            WebsiteConfiguration { error_document: None, ..sent() },
+            elsewhere("example.org:8080", Some("https")),
+            routed(None, to("example.org")),
+            routed(failed("404"), full),
+        ] {
+            assert_eq!(shown(understood(sound.clone()).unwrap()), sound);
+        }
+    }
+
+    /// As AWS answers them, by what was recorded there.
+    #[test]
+    fn what_is_no_website_is_refused() {
+        let both = WebsiteConfiguration { index_document: sent().index_document, ..elsewhere("example.org", None) };
+        let index = |suffix: &str| WebsiteConfiguration {
+            index_document: Some(IndexDocument { suffix: suffix.into() }),
+            ..sent()
+        };
+        let replaces_twice = Redirect {
+            replace_key_with: Some("a".into()),
+            replace_key_prefix_with: Some("a".into()),
+            ..Redirect::default()
+        };
+        let coded = |code: &str| Redirect { http_redirect_code: Some(code.into()), ..Redirect::default() };
+        let failed = Condition { http_error_code_returned_equals: Some("200".into()), ..Condition::default() };
+        let many = vec![SentRule { condition: None, redirect: to("x") }; 51];
+        for (refused, code) in [
+            (both, "InvalidArgument"),
+            (WebsiteConfiguration { index_document: None, ..sent() }, "InvalidArgument"),
+            (index(""), "InvalidArgument"),
+            (index("a/b"), "InvalidArgument"),
+            (elsewhere("example.org", Some("ftp")), "InvalidRequest"),
+            (elsewhere("exa mple", None), "InvalidArgument"),
+            (routed(None, replaces_twice), "InvalidRequest"),
+            (routed(None, Redirect::default()), "MalformedXML"),
+            (routed(Some(Condition::default()), to("x")), "InvalidRequest"),
+            (routed(Some(failed), to("x")), "InvalidRequest"),
+            (routed(None, coded("300")), "InvalidRequest"),
+            (routed(None, coded("200")), "InvalidRequest"),
+            (WebsiteConfiguration { routing_rules: Some(many), ..sent() }, "InvalidRequest"),
+        ] {
+            assert_eq!(understood(refused.clone()).unwrap_err().code().as_str(), code, "{refused:?}");
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! Tags of buckets, as S3 Control has them: an interface of AWS's beside S3, with addresses of its own. Terraform reads and writes
+//! the tags of its buckets there and nowhere else.
+//!
+//! s3s verifies such a request as a route of ours. What it asks for is done by requests to S3, so whoever may read and write the
+//! tags of a bucket may do so here, and nobody else.
+//!
+//! ```text
+//! /v20180820/tags/arn:aws:s3:::BUCKET   GET     ListTagsForResource -> GetBucketTagging
+//!                                       POST    TagResource         -> GetBucketTagging, PutBucketTagging
+//!                                       DELETE  UntagResource       -> GetBucketTagging, PutBucketTagging
+//! ```
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST};
+use http::{Extensions, HeaderMap, HeaderValue, Method, Request, StatusCode, Uri};
+use s3s::dto::{Tag, TagSet, Tagging};
+use s3s::service::S3Service;
+use s3s::xml::{Deserialize, Deserializer};
+use s3s::{Body, HttpResponse, S3Error, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
+use sha2::{Digest as _, Sha256};
+
+use crate::authn::VerifiedKey;
+use crate::http::body::document::DocumentLimits;
+use crate::http::body::{BodyError, BodyMonitor};
+use crate::http::headers::CLIENT_HEADERS;
+use crate::http::{query_string, url_encoding};
+use crate::protocol::{error_document, names, response};
+
+/// What stands before the name of whatever has tags.
+const TAGS: &str = "/v20180820/tags/";
+
+/// What its documents are of.
+const NAMESPACE: &str = "http://awss3control.amazonaws.com/doc/2018-08-20/";
+
+/// The header that all requests to S3 Control have, and none to S3.
+const ACCOUNT: &str = "x-amz-account-id";
+
+/// The longest document: more than fifty tags take, however they are written.
+const DOCUMENT_BYTES_MAX: usize = 256 * 1024;
+
+/// Whether a request is for S3 Control. Its host may begin with an account, which looks like a bucket.
+pub fn is_match(uri: &Uri, headers: &HeaderMap) -> bool {
+    uri.path().starts_with(TAGS) && headers.contains_key(ACCOUNT)
+}
+
+/// Answers a request whose signature was verified, by way of an S3 that verifies none.
+pub async fn call(verified: &S3Service, request: S3Request<Body>) -> S3Response<Body> {
+    match answered(verified, request).await {
+        Ok(answer) => answer,
+        Err(error) => {
+            let mut document = b"<ErrorResponse><Error>".to_vec();
+            element("Code", error.code().as_str(), &mut document);
+            element("Message", error_document::message(&error).unwrap_or_default(), &mut document);
+            document.extend_from_slice(b"</Error></ErrorResponse>");
+            xml(error.status_code().unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), document)
+        }
+    }
+}
+
+async fn answered(verified: &S3Service, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
+    let S3Request { input: body, method, uri, headers, mut extensions, credentials, .. } = request;
+    let caller = credentials.ok_or_else(|| s3_error!(AccessDenied))?;
+    let operation = operation(&method)?;
+    if let Some(watch) = extensions.get::<Arc<BodyMonitor>>() {
+        watch.set_operation(operation);
+        watch.buffer(DocumentLimits { bytes_max: DOCUMENT_BYTES_MAX as u64, memory_per_byte: 2 });
+    }
+    extensions.insert(VerifiedKey { access_key: caller.access_key });
+    let bucket = BucketTags { verified, bucket: bucket_name(&uri)?, headers: &headers, extensions };
+    let mut tags = bucket.get().await?;
+    match method {
+        Method::GET => {
+            let mut document = format!("<ListTagsForResourceResult xmlns=\"{NAMESPACE}\">").into_bytes();
+            write("Tags", &tags, &mut document);
+            document.extend_from_slice(b"</ListTagsForResourceResult>");
+            return Ok(xml(StatusCode::OK, document));
+        }
+        Method::POST => {
+            let added = sent(body, &headers).await?;
+            // The first read authorized receiving the body. The bucket may have changed while it arrived.
+            tags = bucket.get().await?;
+            for tag in added {
+                tags.retain(|kept| kept.key != tag.key);
+                tags.push(tag);
+            }
+        }
+        _ => {
+            let pairs = query_string::pairs(uri.query().unwrap_or_default())?;
+            let goes = |key: &str| pairs.iter().any(|pair| pair.name == "tagKeys" && pair.value == key);
+            tags.retain(|kept| !kept.key.as_deref().is_some_and(goes));
+        }
+    }
+    bucket.put(&tags).await?;
+    Ok(S3Response::with_status(Body::empty(), StatusCode::NO_CONTENT))
+}
+
+fn operation(method: &Method) -> S3Result<&'static str> {
+    match *method {
+        Method::GET => Ok("ListTagsForResource"),
+        Method::POST => Ok("TagResource"),
+        Method::DELETE => Ok("UntagResource"),
+        _ => Err(s3_error!(MethodNotAllowed)),
+    }
+}
+
+/// The bucket that an address names. Other things that have tags on AWS are not here.
+fn bucket_name(uri: &Uri) -> S3Result<String> {
+    let named = uri.path().strip_prefix(TAGS).and_then(url_encoding::decode).unwrap_or_default();
+    let pieces: Vec<&str> = named.split(':').collect();
+    match pieces[..] {
+        ["arn", _, "s3", "", "", bucket] => Ok(names::bucket(bucket)?.as_str().to_owned()),
+        _ => Err(s3_error!(NotImplemented, "Tags of anything but buckets are not implemented.")),
+    }
+}
+
+/// The tags that a request brings.
+async fn sent(mut body: Body, headers: &HeaderMap) -> S3Result<TagSet> {
+    let document = body.store_all_limited(DOCUMENT_BYTES_MAX).await.map_err(|error| BodyError::classify(&*error))?;
+    let mut promised = [0; 32];
+    let said = headers.get("x-amz-content-sha256").map(HeaderValue::as_bytes).unwrap_or_default();
+    // Anything else is no digest: the signature says that it covers no body.
+    if hex::decode_to_slice(said, &mut promised).is_ok() && promised != Sha256::digest(&document)[..] {
+        return Err(BodyError::Sha256.into());
+    }
+    let mut xml = Deserializer::new(&document);
+    let tags = xml.named_element("TagResourceRequest", |xml| xml.named_element("Tags", |xml| xml.list_content("Tag")));
+    tags.map_err(|_| s3_error!(MalformedXML))
+}
+
+/// The tags of a bucket, reached as its clients reach them.
+struct BucketTags<'a> {
+    verified: &'a S3Service,
+    bucket: String,
+    /// As they were sent.
+    headers: &'a HeaderMap,
+    /// Who asks, and from where.
+    extensions: Extensions,
+}
+
+impl BucketTags<'_> {
+    async fn get(&self) -> S3Result<TagSet> {
+        match self.ask(Method::GET, Vec::new()).await {
+            Ok(document) => {
+                let tagging = Tagging::deserialize(&mut Deserializer::new(&document));
+                Ok(tagging.map_err(|_| s3_error!(InternalError))?.tag_set)
+            }
+            Err(error) if *error.code() == S3ErrorCode::NoSuchTagSet => Ok(TagSet::new()),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn put(&self, tags: &[Tag]) -> S3Result<()> {
+        let mut document = b"<Tagging>".to_vec();
+        write("TagSet", tags, &mut document);
+        document.extend_from_slice(b"</Tagging>");
+        self.ask(Method::PUT, document).await.map(drop)
+    }
+
+    async fn ask(&self, method: Method, document: Vec<u8>) -> S3Result<Bytes> {
+        let mut request = Request::new(Body::empty());
+        if !document.is_empty() {
+            request.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(document.len()));
+            *request.body_mut() = Body::from(document);
+        }
+        *request.method_mut() = method;
+        *request.uri_mut() = format!("/{}?tagging=", self.bucket).parse().map_err(|_| s3_error!(InvalidURI))?;
+        request.headers_mut().insert(HOST, HeaderValue::from_static("localhost"));
+        for name in CLIENT_HEADERS {
+            if let Some(value) = self.headers.get(*name) {
+                request.headers_mut().insert(*name, value.clone());
+            }
+        }
+        *request.extensions_mut() = self.extensions.clone();
+        // A body of its own, which nobody else can have changed.
+        request.extensions_mut().insert(Arc::new(BodyMonitor::default()));
+        let mut answer = response::call(self.verified, request).await;
+        let said = answer.body_mut().store_all_limited(DOCUMENT_BYTES_MAX).await;
+        let said = said.map_err(|_| s3_error!(InternalError))?;
+        if answer.status().is_success() { Ok(said) } else { Err(refusal(&answer, &said)) }
+    }
+}
+
+/// The error that an answer of S3 tells.
+fn refusal(answer: &HttpResponse, said: &[u8]) -> S3Error {
+    let (mut code, mut message) = (String::new(), String::new());
+    let read = Deserializer::new(said).named_element("Error", |xml| {
+        xml.for_each_element(|xml, name| {
+            let text = xml.text(|text| Ok(text.to_owned()))?;
+            match name {
+                b"Code" => code = text,
+                b"Message" => message = text,
+                _ => {}
+            }
+            Ok(())
+        })
+    });
+    let code = S3ErrorCode::from_bytes(code.as_bytes()).filter(|_| read.is_ok());
+    let code = code.unwrap_or(S3ErrorCode::InternalError);
+    let mut error = if message.is_empty() { S3Error::new(code) } else { S3Error::with_message(code, message) };
+    error.set_status_code(answer.status());
+    error
+}
+
+fn xml(status: StatusCode, document: Vec<u8>) -> S3Response<Body> {
+    let mut answer = S3Response::with_status(Body::from(document), status);
+    answer.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
+    answer
+}
+
+fn write(list: &str, tags: &[Tag], document: &mut Vec<u8>) {
+    document.extend_from_slice(format!("<{list}>").as_bytes());
+    for tag in tags {
+        document.extend_from_slice(b"<Tag>");
+        element("Key", tag.key.as_deref().unwrap_or_default(), document);
+        element("Value", tag.value.as_deref().unwrap_or_default(), document);
+        document.extend_from_slice(b"</Tag>");
+    }
+    document.extend_from_slice(format!("</{list}>").as_bytes());
+}
+
+fn element(name: &str, text: &str, document: &mut Vec<u8>) {
+    document.extend_from_slice(format!("<{name}>").as_bytes());
+    error_document::escape(text, document);
+    document.extend_from_slice(format!("</{name}>").as_bytes());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_buckets_have_tags_here() {
+        let bucket = |resource: &str| {
+            let uri: Uri = format!("{TAGS}{resource}").parse().unwrap();
+            bucket_name(&uri).map_err(|error| error.code().as_str().to_owned())
+        };
+        for named in ["arn:aws:s3:::photos", "arn%3Aaws%3As3%3A%3A%3Aphotos", "arn:aws-cn:s3:::photos"] {
+            assert_eq!(bucket(named).as_deref(), Ok("photos"), "{named}");
+        }
+        for (other, code) in [
+            ("arn:aws:s3:::photos/key", "InvalidBucketName"),
+            ("arn:aws:s3:us-east-1:1:accesspoint/a", "NotImplemented"),
+            ("photos", "NotImplemented"),
+        ] {
+            assert_eq!(bucket(other).unwrap_err(), code, "{other}");
+        }
+    }
+}

@@ -1,0 +1,455 @@
+//! CompleteMultipartUpload: the parts that a client names become an object.
+//!
+//! ```text
+//! upload and parts at one index -> judged -> pages of 64 parts fill a manifest -> the version is made, the upload ends
+//!        ^                                        |                                  |
+//!        +----- a part was put again meanwhile ---+----------------------------------+
+//! ```
+//!
+//! Each page counts its parts once more, so the upload is whole until the last operation, whatever happens to whoever
+//! completes it; the manifest of an attempt that came to nothing is given up. Ten thousand parts are some forty entries of
+//! the log, seconds at most: no answer is begun before its outcome is known, as AWS does with spaces, so that the
+//! status always tells the truth. Who completes again what is completed, because no answer came, is answered the same.
+
+use std::sync::Arc;
+
+use cairn_core::VersionId;
+use cairn_core::units::{MANIFEST_PAGE_PARTS_MAX, MIB, OBJECT_BYTES_MAX, PARTS_MAX};
+use cairn_md5::Md5;
+use cairn_metadata::authorship::carried;
+use cairn_metadata::{View, query};
+use cairn_objects::encryption::digests::DigestView;
+use cairn_objects::encryption::{CustomerKey, EncryptionStatus};
+use cairn_objects::{ObjectError, PendingManifest, UploadRef, last_or_first_refusal};
+use cairn_state_machine::operation::{ChosenPart, Conditions, Guard, Operation, VersionChoice};
+use cairn_state_machine::rows::encryption::Encryption;
+use cairn_state_machine::rows::object::{Attributes, Checksum, ChecksumKind, Etag, ObjectRow};
+use cairn_state_machine::rows::upload::UploadRow;
+use cairn_state_machine::{Outcome, Refusal};
+use http::{HeaderMap, header};
+use s3s::dto::{
+    ChecksumType, CompleteMultipartUploadInput, CompleteMultipartUploadOutput, CompletedMultipartUpload, CompletedPart,
+    PartNumber, ServerSideEncryption,
+};
+use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
+
+use crate::authz::authorized_write::AuthorizedWrite;
+use crate::context::Context;
+use crate::http::peer::scheme;
+use crate::http::url_encoding;
+use crate::protocol::error::{GatewayError, unexpected};
+use crate::protocol::names;
+use crate::s3::multipart::{checksum, named, no_such_upload};
+use crate::s3::object::preconditions;
+use crate::s3::sse::request::{CUSTOMER_KEY_HEADERS, customer_key, validate_repeated};
+use crate::s3::sse::response::customer_key_headers;
+
+/// The least that a part has which is not the last one.
+const PART_BYTES_MIN: u64 = 5 * MIB;
+
+/// How many pages go into one entry of the log: other requests wait while one is applied.
+const PAGES_AT_ONCE: usize = 4;
+
+/// How many parts are looked at at a time.
+const PARTS_PAGE: usize = 1000;
+
+/// How often the parts are looked at again because one of them was put again before it was counted.
+const ATTEMPTS_MAX: usize = 8;
+
+/// A part, as the client names it.
+#[derive(Debug)]
+struct Asked {
+    number: u16,
+    /// None where it is no MD5, and so no part's.
+    md5: Option<[u8; 16]>,
+    checksum: Option<(ChecksumKind, String)>,
+}
+
+impl Asked {
+    fn understood(part: &CompletedPart) -> S3Result<Self> {
+        let (Some(number), Some(tag)) = (part.part_number, &part.e_tag) else { return Err(s3_error!(MalformedXML)) };
+        let tag = preconditions::parse(tag.value()).filter(|tag| tag.parts.is_none());
+        let checksum = checksum::said_of_part(part)?.map(|(kind, text)| (kind, text.to_owned()));
+        Ok(Self { number: number_of(number)?, md5: tag.map(|tag| tag.md5), checksum })
+    }
+}
+
+fn number_of(sent: PartNumber) -> S3Result<u16> {
+    let number = u16::try_from(sent).ok().filter(|number| (1..=PARTS_MAX).contains(number));
+    number.ok_or_else(|| {
+        s3_error!(InvalidArgument, "Part number must be an integer between 1 and {PARTS_MAX}, inclusive")
+    })
+}
+
+/// The parts that a client names, in order.
+fn asked(sent: Option<CompletedMultipartUpload>) -> S3Result<Vec<Asked>> {
+    let parts = sent.ok_or_else(|| s3_error!(MalformedXML))?.parts.unwrap_or_default();
+    if parts.is_empty() {
+        return Err(s3_error!(InvalidRequest, "You must specify at least one part"));
+    }
+    if parts.len() > usize::from(PARTS_MAX) {
+        return Err(s3_error!(MalformedXML));
+    }
+    let mut understood: Vec<Asked> = Vec::with_capacity(parts.len());
+    for part in &parts {
+        let part = Asked::understood(part)?;
+        match understood.last_mut() {
+            Some(before) if before.number > part.number => return Err(s3_error!(InvalidPartOrder)),
+            // Who has put a part twice, and remembers both, means the later one.
+            Some(before) if before.number == part.number => *before = part,
+            _ => understood.push(part),
+        }
+    }
+    Ok(understood)
+}
+
+fn invalid_part() -> S3Error {
+    s3_error!(InvalidPart)
+}
+
+/// A completion whose request was understood.
+#[derive(Debug)]
+struct Completion {
+    bucket: String,
+    named: String,
+    parts: Vec<Asked>,
+    conditions: Conditions,
+    size: Option<u64>,
+    checksum: Option<(ChecksumKind, String)>,
+    checksum_type: Option<ChecksumType>,
+    location: String,
+    headers: HeaderMap,
+    customer: Option<CustomerKey>,
+}
+
+/// The parts, found and judged.
+struct Judged {
+    chosen: Vec<ChosenPart>,
+    etag: Etag,
+    checksum: Option<Checksum>,
+}
+
+/// Completes an upload.
+pub async fn complete(
+    context: &Arc<Context>,
+    authorized: AuthorizedWrite,
+    request: S3Request<CompleteMultipartUploadInput>,
+) -> Result<S3Response<CompleteMultipartUploadOutput>, GatewayError> {
+    let S3Request { input, headers, extensions, .. } = request;
+    let location = location(scheme(&extensions), &headers, &input.bucket, &input.key);
+    let completion = Completion::understood(input, location, headers)?;
+    let key_headers = completion.customer.as_ref().map(customer_key_headers).unwrap_or_default();
+    let context = Arc::clone(context);
+    // A task of its own: a client that vanishes now must not leave it undecided.
+    let completed = tokio::spawn(carried(async move { completion.carry_out(&context, authorized).await }));
+    let output = completed.await.map_err(|error| ObjectError::Unknown(error.to_string()))??;
+    Ok(S3Response::with_headers(output, key_headers))
+}
+
+impl Completion {
+    fn understood(input: CompleteMultipartUploadInput, location: String, headers: HeaderMap) -> S3Result<Self> {
+        let checksum = checksum::said_of_object(&input)?.map(|(kind, text)| (kind, text.to_owned()));
+        let size = input.mpu_object_size.map(|size| {
+            u64::try_from(size).map_err(|_| {
+                s3_error!(InvalidRequest, "Value for x-amz-mp-object-size header is less than zero: '{size}'")
+            })
+        });
+        Ok(Self {
+            parts: asked(input.multipart_upload)?,
+            conditions: preconditions::for_put(input.if_match.as_ref(), input.if_none_match.as_ref())?,
+            size: size.transpose()?,
+            checksum,
+            checksum_type: input.checksum_type,
+            location,
+            customer: customer_key(&headers, &CUSTOMER_KEY_HEADERS)?,
+            headers,
+            bucket: input.bucket,
+            named: input.key,
+        })
+    }
+
+    async fn carry_out(
+        &self,
+        context: &Context,
+        mut authorized: AuthorizedWrite,
+    ) -> Result<CompleteMultipartUploadOutput, GatewayError> {
+        for _ in 0..ATTEMPTS_MAX {
+            match self.attempt(context, &mut authorized).await {
+                // Somebody else was faster, with the upload or with one of its parts: what that means, the rows say now.
+                Err(GatewayError::Object(ObjectError::Refused(
+                    Refusal::PartChanged { .. } | Refusal::NoSuchUpload | Refusal::AuthorizationChanged,
+                ))) => {}
+                completed => return completed,
+            }
+        }
+        Err(ObjectError::Busy.into())
+    }
+
+    async fn attempt(
+        &self,
+        context: &Context,
+        authorized: &mut AuthorizedWrite,
+    ) -> Result<CompleteMultipartUploadOutput, GatewayError> {
+        let decision = authorized.decide().await?;
+        let (view, bucket, named, guard) = (decision.view(), decision.bucket(), named(&decision)?, decision.guard()?);
+        let Some(row) = query::upload(view, bucket, &named.key, named.upload)? else {
+            return self.completed_before(context, view, &named);
+        };
+        let digests = self.judge_encryption(context, &row)?;
+        let mut judged = self.judge(view, &named, &row, &digests)?;
+        drop(decision);
+        let (etag, checksum) = (judged.etag, judged.checksum.take());
+        (judged.etag, judged.checksum) = digests.stored(etag, checksum.clone());
+        let target = (bucket, &named.key, VersionChoice::Newest);
+        let conditions =
+            context.objects.stored_conditions(self.conditions.clone(), target, row.encryption.is_some()).await?;
+        let key = named.key.clone();
+        match self.commit(context, guard, named, judged, &conditions).await? {
+            Outcome::Put { version, null, .. } => Ok(CompleteMultipartUploadOutput {
+                expiration: context.new_object_expiration(bucket, &key, version).await,
+                ..self.output((version, null), &etag, checksum.as_ref(), row.encryption.as_ref())
+            }),
+            Outcome::Refused(refusal @ (Refusal::PartChanged { .. } | Refusal::NoSuchUpload)) => {
+                Err(GatewayError::Object(ObjectError::Refused(refusal)))
+            }
+            Outcome::Refused(refusal) => Err(refusal.into()),
+            other => Err(unexpected("the completion of an upload", &other)),
+        }
+    }
+
+    /// What is answered where there is no such upload any more: what was answered when it was completed, if it was.
+    fn completed_before(
+        &self,
+        context: &Context,
+        view: &View,
+        named: &UploadRef,
+    ) -> Result<CompleteMultipartUploadOutput, GatewayError> {
+        let newest = query::newest(view, named.bucket, &named.key)?;
+        let completed = newest.as_ref().and_then(|row| Some((row, row.object()?.0)));
+        match completed {
+            Some((ObjectRow { version, null, .. }, attributes)) if attributes.upload == Some(named.upload) => {
+                let Attributes { etag, checksum, encryption, .. } = attributes;
+                let digests = context.objects.keys().digest_view(encryption.as_ref(), self.customer.as_ref());
+                let (etag, checksum) = (digests.etag(*etag), digests.checksum(checksum.clone()));
+                Ok(self.output((*version, *null), &etag, checksum.as_ref(), encryption.as_ref()))
+            }
+            _ => Err(no_such_upload()),
+        }
+    }
+
+    /// As on AWS the customer's key need not come again unless a checksum was asked for when the upload began, or is sent now. One that comes must be the
+    /// one that the parts have. Without it the parts' checksums cannot be combined, and the object has none.
+    fn judge_encryption(&self, context: &Context, upload: &UploadRow) -> Result<DigestView, GatewayError> {
+        let kept = upload.encryption.as_ref();
+        validate_repeated(&self.headers, kept)?;
+        let needs_checksum = upload.checksum.is_some() || self.checksum.is_some() || self.checksum_type.is_some();
+        if kept.is_some_and(|kept| kept.master.is_none()) && self.customer.is_none() && !needs_checksum {
+            return Ok(DigestView::KeyUnavailable);
+        }
+        Ok(DigestView::new(kept, context.objects.keys().unwrap_key(kept, self.customer.as_ref())?.as_ref()))
+    }
+
+    /// Compares what the client says with what is there.
+    fn judge(
+        &self,
+        view: &View,
+        named: &UploadRef,
+        upload: &UploadRow,
+        digests: &DigestView,
+    ) -> Result<Judged, GatewayError> {
+        let mut chosen = Vec::with_capacity(self.parts.len());
+        let mut checksums = Vec::with_capacity(self.parts.len());
+        let mut md5 = Md5::default();
+        let mut wanted = self.parts.iter().peekable();
+        let mut behind = self.parts.first().map_or(0, |part| part.number - 1);
+        while let Some(first) = wanted.peek() {
+            let (rows, more) = query::upload_parts(view, named.upload, behind.max(first.number - 1), PARTS_PAGE)?;
+            for (number, row) in rows {
+                behind = number;
+                let Some(asked) = wanted.next_if(|asked| asked.number <= number) else { continue };
+                let part_md5 = digests.etag(Etag { md5: row.md5, parts: None }).md5;
+                let part_checksum = digests.checksum(row.checksum);
+                // Without the key only the ETag can be compared. It identifies a part whose checksum was verified on upload.
+                let asked_checksum = asked.checksum.as_ref().filter(|_| !matches!(digests, DigestView::KeyUnavailable));
+                let same = asked.number == number
+                    && asked.md5 == Some(part_md5)
+                    && asked_checksum.is_none_or(|(kind, said)| checksum::matches(part_checksum.as_ref(), *kind, said));
+                if !same {
+                    return Err(invalid_part().into());
+                }
+                if row.size < PART_BYTES_MIN && wanted.peek().is_some() {
+                    return Err(s3_error!(EntityTooSmall).into());
+                }
+                md5.update(&part_md5);
+                chosen.push(ChosenPart { number, version: row.version });
+                checksums.push((part_checksum, row.size));
+            }
+            if !more && wanted.peek().is_some() {
+                return Err(invalid_part().into());
+            }
+        }
+        let size: u64 = checksums.iter().map(|(_, size)| size).sum();
+        let parts = u16::try_from(chosen.len()).expect("an upload has at most 10,000 parts");
+        let checksum = checksum::for_object(upload.checksum, &checksums);
+        self.judge_whole(size, checksum.as_ref())?;
+        Ok(Judged { chosen, etag: Etag { md5: md5.finish(), parts: Some(parts) }, checksum })
+    }
+
+    /// Compares what the client says of the object.
+    fn judge_whole(&self, size: u64, checksum: Option<&Checksum>) -> S3Result<()> {
+        if size > OBJECT_BYTES_MAX {
+            return Err(s3_error!(EntityTooLarge));
+        }
+        if let Some(said) = self.size.filter(|said| *said != size) {
+            return Err(s3_error!(
+                InvalidRequest,
+                "The provided 'x-amz-mp-object-size' header value {said} does not match what was computed: {size}"
+            ));
+        }
+        let kind = checksum.map(|checksum| names::checksum_type(checksum.parts.is_some()));
+        if self.checksum_type.as_ref().is_some_and(|said| Some(said.as_str()) != kind) {
+            return Err(s3_error!(
+                InvalidRequest,
+                "The upload was created using the {} checksum mode. The complete request must use the same checksum mode.",
+                kind.unwrap_or("null")
+            ));
+        }
+        match &self.checksum {
+            Some((kind, said)) if !checksum::matches(checksum, *kind, said) => {
+                let name = cairn_objects::checksum::name_and_length(*kind).0;
+                Err(s3_error!(BadDigest, "The {name} you specified did not match the calculated checksum."))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Fills a manifest with the parts and makes it the object.
+    async fn commit(
+        &self,
+        context: &Context,
+        guard: Guard,
+        named: UploadRef,
+        judged: Judged,
+        conditions: &Conditions,
+    ) -> Result<Outcome, GatewayError> {
+        let client = &context.client;
+        let mut manifest = PendingManifest::begin(client);
+        let mut pages = judged.chosen.chunks(MANIFEST_PAGE_PARTS_MAX);
+        loop {
+            let next = pages.by_ref().take(PAGES_AT_ONCE);
+            let mut operations: Vec<_> = next.map(|parts| manifest.next_parts(&named, parts.to_vec())).collect();
+            let last = pages.len() == 0;
+            if last {
+                let UploadRef { bucket, key, upload } = named.clone();
+                operations.push(guard.clone().protect(Operation::CompleteUpload {
+                    bucket,
+                    key,
+                    upload,
+                    manifest: manifest.id(),
+                    etag: judged.etag,
+                    checksum: judged.checksum.clone(),
+                    conditions: conditions.clone(),
+                    session: manifest.session(),
+                }));
+            }
+            let outcome = last_or_first_refusal(client.propose(operations).await?);
+            match outcome {
+                Outcome::Put { .. } => {
+                    manifest.keep();
+                    return Ok(outcome);
+                }
+                Outcome::Done if !last => {}
+                other => return Ok(other),
+            }
+        }
+    }
+
+    fn output(
+        &self,
+        (version, null): (VersionId, bool),
+        etag: &Etag,
+        checksum: Option<&Checksum>,
+        encryption: Option<&Encryption>,
+    ) -> CompleteMultipartUploadOutput {
+        let said = EncryptionStatus::new(encryption, None);
+        let mut output = CompleteMultipartUploadOutput {
+            bucket: Some(self.bucket.clone()),
+            key: Some(names::xml_text(self.named.clone())),
+            location: Some(self.location.clone()),
+            e_tag: Some(names::etag(etag)),
+            version_id: (!null).then(|| version.to_string()),
+            server_side_encryption: said.method.map(ServerSideEncryption::from_static),
+            ssekms_key_id: said.key,
+            ..CompleteMultipartUploadOutput::default()
+        };
+        if let Some(checksum) = checksum {
+            names::set_complete_checksum(checksum, &mut output);
+        }
+        output
+    }
+}
+
+/// Where the object is, as the client can ask for it.
+fn location(scheme: &str, headers: &HeaderMap, bucket: &str, key: &str) -> String {
+    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    let key = url_encoding::encode(key);
+    match host.strip_prefix(bucket).is_some_and(|domain| domain.starts_with('.')) {
+        true => format!("{scheme}://{host}/{key}"),
+        false => format!("{scheme}://{host}/{bucket}/{key}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use s3s::dto::ETag;
+
+    use super::*;
+
+    fn part(number: i32, tag: &str) -> CompletedPart {
+        CompletedPart {
+            part_number: Some(number),
+            e_tag: Some(ETag::Strong(tag.to_owned())),
+            ..CompletedPart::default()
+        }
+    }
+
+    #[test]
+    fn lists_of_parts_are_understood_or_refused() {
+        let tag = "25f9e794323b453885f5181f1b624d0b";
+        let asked = |parts| asked(Some(CompletedMultipartUpload { parts }));
+        assert_eq!(super::asked(None).unwrap_err().code().as_str(), "MalformedXML");
+        let list = asked(Some(vec![part(1, tag), part(10_000, "not one of ours")])).unwrap();
+        assert_eq!((list[0].number, list[0].md5.is_some()), (1, true));
+        assert_eq!((list[1].number, list[1].md5.is_some()), (10_000, false));
+        let twice = asked(Some(vec![part(1, "one"), part(2, "other"), part(2, tag), part(3, tag)])).unwrap();
+        assert_eq!(twice.iter().map(|part| part.number).collect::<Vec<_>>(), [1, 2, 3]);
+        assert!(twice[1].md5.is_some(), "the later one counts");
+        let nameless = CompletedPart { e_tag: None, ..part(1, tag) };
+        let numberless = CompletedPart { part_number: None, ..part(1, tag) };
+        for (list, code) in [
+            (None, "InvalidRequest"),
+            (Some(vec![]), "InvalidRequest"),
+            (Some(vec![nameless]), "MalformedXML"),
+            (Some(vec![numberless]), "MalformedXML"),
+            (Some(vec![part(1, tag); 10_001]), "MalformedXML"),
+            (Some(vec![part(2, tag), part(1, tag)]), "InvalidPartOrder"),
+            (Some(vec![part(0, tag)]), "InvalidArgument"),
+            (Some(vec![part(10_001, tag)]), "InvalidArgument"),
+        ] {
+            assert_eq!(asked(list).unwrap_err().code().as_str(), code);
+        }
+    }
+
+    #[test]
+    fn locations_are_as_the_client_addressed_the_bucket() {
+        for (host, expected) in [
+            ("localhost:9000", "http://localhost:9000/photos/a%20b/c"),
+            ("photos.localhost:9000", "http://photos.localhost:9000/a%20b/c"),
+            ("photosy:80", "http://photosy:80/photos/a%20b/c"),
+        ] {
+            let headers = HeaderMap::from_iter([(header::HOST, host.parse().unwrap())]);
+            assert_eq!(location("http", &headers, "photos", "a b/c"), expected);
+            assert_eq!(location("https", &headers, "photos", "a b/c"), expected.replace("http", "https"));
+        }
+    }
+}

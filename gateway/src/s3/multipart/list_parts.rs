@@ -1,0 +1,90 @@
+//! ListParts: what an upload has so far.
+
+use cairn_metadata::query;
+use cairn_objects::encryption::digests::DigestView;
+use cairn_state_machine::rows::object::Etag;
+use cairn_state_machine::rows::upload::PartRow;
+use http::HeaderMap;
+use s3s::dto::{ListPartsInput, ListPartsOutput, Part};
+use s3s::s3_error;
+
+use crate::authz::decision::Decision;
+use crate::context::Context;
+use crate::protocol::error::GatewayError;
+use crate::protocol::names;
+use crate::s3::bucket::listing;
+use crate::s3::multipart::{Found, checksum, find, initiator};
+use crate::s3::object::storage_class;
+use crate::s3::sse;
+use crate::s3::sse::request::CUSTOMER_KEY_HEADERS;
+
+/// The most parts in one answer: what S3 gives, whatever is asked for.
+const PAGE_MAX: i32 = 1000;
+
+/// Answers ListParts. The customer's key need not come; one that does must be the one that the parts have.
+pub fn list(
+    context: &Context,
+    decision: &Decision,
+    input: ListPartsInput,
+    headers: &HeaderMap,
+) -> Result<ListPartsOutput, GatewayError> {
+    let max_parts = input.max_parts.unwrap_or(PAGE_MAX).min(PAGE_MAX);
+    let limit = usize::try_from(max_parts)
+        .map_err(|_| s3_error!(InvalidArgument, "Argument max-parts must be an integer between 0 and 2147483647"))?;
+    let marker = input.part_number_marker.unwrap_or(0);
+    if marker < 0 {
+        return Err(s3_error!(
+            InvalidArgument,
+            "Argument part-number-marker must be an integer between 0 and 2147483647"
+        )
+        .into());
+    }
+    let (view, Found { named, row }) = (decision.view(), find(decision)?);
+    let customer = sse::request::customer_key(headers, &CUSTOMER_KEY_HEADERS)?;
+    if customer.is_some() {
+        context.objects.keys().check_access(row.encryption.as_ref(), customer.as_ref())?;
+    }
+    let digests = context.objects.keys().digest_view(row.encryption.as_ref(), customer.as_ref());
+    // Behind the greatest number there is nothing.
+    let behind = u16::try_from(marker).unwrap_or(u16::MAX);
+    let (parts, more) = match limit {
+        0 => (Vec::new(), false),
+        _ => query::upload_parts(view, named.upload, behind, limit)?,
+    };
+    let next = parts.last().map_or(0, |(number, _)| i32::from(*number));
+    let owner = context.owner_of(&decision.target().row);
+    let (checksum_algorithm, checksum_type) = checksum::to_s3(row.checksum);
+    let (abort_date, abort_rule_id) = context.abort_rule(view, named.bucket, &named.key, row.initiated)?.unzip();
+    Ok(ListPartsOutput {
+        abort_date,
+        abort_rule_id,
+        bucket: Some(input.bucket),
+        key: Some(names::xml_text(input.key)),
+        upload_id: Some(named.upload.to_string()),
+        part_number_marker: Some(marker),
+        next_part_number_marker: Some(next),
+        max_parts: Some(max_parts),
+        is_truncated: Some(more),
+        parts: Some(parts.into_iter().map(|part| shown(part, &digests)).collect()),
+        initiator: Some(initiator(&row, &owner)),
+        owner: Some(listing::owner_for(row.acl.as_ref(), &owner)),
+        storage_class: Some(storage_class::display_name(view, row.profile, &row.headers)?.into()),
+        checksum_algorithm,
+        checksum_type,
+        ..ListPartsOutput::default()
+    })
+}
+
+fn shown((number, row): (u16, PartRow), digests: &DigestView) -> Part {
+    let mut part = Part {
+        part_number: Some(i32::from(number)),
+        e_tag: Some(names::etag(&digests.etag(Etag { md5: row.md5, parts: None }))),
+        last_modified: Some(names::timestamp(row.modified)),
+        size: Some(i64::try_from(row.size).expect("a part has at most 5 GiB")),
+        ..Part::default()
+    };
+    if let Some(checksum) = &digests.checksum(row.checksum) {
+        names::set_listed_part_checksum(checksum, &mut part);
+    }
+    part
+}

@@ -1,0 +1,19 @@
+//! Operations on objects, and the request and response headers that they share. `cairn-objects` reads and writes the data.
+
+pub mod annotations;
+pub mod attributes;
+pub mod copy;
+pub mod delete;
+pub mod get;
+pub mod get_attributes;
+pub mod lock;
+pub mod part;
+pub mod preconditions;
+pub mod put;
+pub mod range;
+pub mod raw_headers;
+mod reauthorize;
+pub mod request_body;
+mod response_headers;
+pub mod storage_class;
+pub mod tagging;

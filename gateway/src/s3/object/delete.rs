@@ -1,0 +1,253 @@
+//! DELETE, of one object or of up to a thousand.
+
+use cairn_core::{BucketId, ObjectKey};
+use cairn_metadata::query;
+use cairn_objects::ObjectError;
+use cairn_state_machine::operation::{Conditions, Guard, Operation, VersionChoice};
+use cairn_state_machine::rows::lock::Bypass;
+use cairn_state_machine::{Outcome, Refusal};
+use s3s::dto::{
+    DeleteObjectInput, DeleteObjectOutput, DeleteObjectsInput, DeleteObjectsOutput, DeletedObject, Error,
+    ObjectIdentifier,
+};
+use s3s::{S3Error, s3_error};
+
+use crate::authz::authorized_write::AuthorizedWrite;
+use crate::authz::bucket_access::ObjectRef;
+use crate::authz::requirements;
+use crate::context::Context;
+use crate::protocol::error::{GatewayError, unexpected};
+use crate::protocol::{error_document, names};
+use crate::s3::object::{lock, preconditions};
+
+/// The most keys in one request: what S3 allows.
+const KEYS_MAX: usize = 1000;
+
+/// The most bytes of keys and guards in one proposal, well below what one may have.
+const PROPOSAL_BYTES_MAX: usize = 512 * 1024;
+
+/// What a delete did, in S3's words.
+#[derive(Debug, Default)]
+struct Done {
+    version_id: Option<String>,
+    marker: bool,
+}
+
+/// One object that is to be deleted.
+struct Deletion {
+    bucket: BucketId,
+    key: ObjectKey,
+    /// The version, as the client named it.
+    named: Option<String>,
+    version: VersionChoice,
+    conditions: Conditions,
+    bypass: Option<Bypass>,
+}
+
+impl Deletion {
+    fn operation(&self) -> Operation {
+        let Self { bucket, key, version, conditions, bypass, .. } = self;
+        let (key, conditions) = (key.clone(), conditions.clone());
+        Operation::DeleteObject { bucket: *bucket, key, version: *version, conditions, bypass: *bypass }
+    }
+
+    /// What came of it.
+    async fn done(&self, context: &Context, outcome: Outcome) -> Result<Done, GatewayError> {
+        match outcome {
+            Outcome::Deleted { version, null, marker } => {
+                // A version that was not there has not been kept, which is what was asked for: it is named all the same.
+                let version_id = match (&self.named, version) {
+                    (Some(_), Some(version)) => Some(cairn_objects::format_version_id(version, null)),
+                    (Some(named), None) => Some(named.clone()),
+                    (None, version) => {
+                        version.filter(|_| marker).map(|version| cairn_objects::format_version_id(version, null))
+                    }
+                };
+                Ok(Done { version_id, marker })
+            }
+            Outcome::Refused(Refusal::NoSuchKey) => self.nothing_there(context).await,
+            Outcome::Refused(refusal) => Err(refusal.into()),
+            other => Err(unexpected("a DELETE", &other)),
+        }
+    }
+
+    /// A condition names an object, and there is none. To the log a delete marker and nothing at all are the same; to S3
+    /// they are not. Nothing was deleted either way, so it does no harm that the rows are looked at a moment later.
+    async fn nothing_there(&self, context: &Context) -> Result<Done, GatewayError> {
+        let view = context.client.read().await?;
+        if query::version(&view, self.bucket, &self.key, self.version)?.is_some() {
+            return Err(ObjectError::PreconditionFailed.into());
+        }
+        match &self.conditions.if_match {
+            Some(_) => Err(ObjectError::NoSuchKey.into()),
+            // Size and time only say which object is meant. One that is gone is as it was wanted.
+            None => Ok(Done { version_id: self.named.clone(), marker: false }),
+        }
+    }
+}
+
+/// Deletes one object. Deleting what is not there is no error.
+pub async fn delete(
+    context: &Context,
+    mut authorized: AuthorizedWrite,
+    input: DeleteObjectInput,
+) -> Result<DeleteObjectOutput, GatewayError> {
+    let target = authorized.peek().await?.target();
+    let (bucket, key, version) = (target.bucket, target.key()?, target.version()?);
+    let modified = input.if_match_last_modified_time.as_ref();
+    let conditions = preconditions::for_delete(input.if_match.as_ref(), input.if_match_size, modified)?;
+    let bypass = lock::bypass(input.bypass_governance_retention);
+    let conditions = context.objects.stored_conditions(conditions, (bucket, &key, version), false).await?;
+    let deletion = Deletion { bucket, key, named: input.version_id, version, conditions, bypass };
+    let outcome = authorized.propose(|_| Ok(deletion.operation())).await?;
+    let Done { version_id, marker } = deletion.done(context, outcome).await?;
+    Ok(DeleteObjectOutput { delete_marker: marker.then_some(true), version_id, ..DeleteObjectOutput::default() })
+}
+
+/// Deletes many objects, each with an outcome of its own.
+pub async fn delete_many(
+    context: &Context,
+    mut authorized: AuthorizedWrite,
+    input: DeleteObjectsInput,
+) -> Result<DeleteObjectsOutput, GatewayError> {
+    let bypass = lock::bypass(input.bypass_governance_retention);
+    let mut pending = input.delete.objects;
+    if pending.is_empty() || pending.len() > KEYS_MAX {
+        return Err(s3_error!(MalformedXML).into());
+    }
+    let mut report = Report { quiet: input.delete.quiet.unwrap_or(false), ..Report::default() };
+    authorized.peek().await?;
+    // Keys whose guard was refused are authorized again in the next round.
+    while !pending.is_empty() {
+        if let Err(fault) = authorized.peek().await {
+            // Other keys may have been deleted already, so the error belongs to the remaining keys and not to the request.
+            let error = S3Error::from(fault);
+            pending.iter().for_each(|object| report.failed(object, &error));
+            break;
+        }
+        for batch in authorize_each(context, &mut authorized, std::mem::take(&mut pending), bypass, &mut report).await?
+        {
+            pending.extend(report.propose(context, batch).await?);
+        }
+    }
+    Ok(report.output())
+}
+
+/// Deletions that fit into one proposal.
+type Batch = Vec<(ObjectIdentifier, Deletion, Guard)>;
+
+/// Authorizes each key by itself, and reports those that are malformed or denied.
+async fn authorize_each(
+    context: &Context,
+    authorized: &mut AuthorizedWrite,
+    objects: Vec<ObjectIdentifier>,
+    bypass: Option<Bypass>,
+    report: &mut Report,
+) -> Result<Vec<Batch>, GatewayError> {
+    let decision = authorized.decide().await?;
+    let (bucket, bucket_access, facts) = (decision.bucket(), decision.bucket_access()?, authorized.request_context());
+    let (mut batches, mut batch, mut bytes) = (Vec::new(), Batch::new(), 0);
+    for object in objects {
+        let (key, version, conditions) = match understood(&object) {
+            Ok(understood) => understood,
+            Err(error) => {
+                report.failed(&object, &error);
+                continue;
+            }
+        };
+        let mut demands = vec![requirements::DELETE];
+        demands.extend(bypass.map(|_| requirements::BYPASS_GOVERNANCE));
+        // The result of a condition reveals something about the existing object.
+        demands.extend((!conditions.is_empty()).then_some(requirements::GET));
+        let wanted = ObjectRef { key: &object.key, version: object.version_id.as_deref(), upload: None };
+        let guard = decision.authorize_key(&bucket_access, &demands, wanted, &facts)?;
+        if bucket_access.policy().is_some() {
+            // A policy is evaluated for each of up to a thousand keys; other requests must not wait for all of them.
+            tokio::task::yield_now().await;
+            if !cairn_objects::transfer::pace_between_evaluations().await {
+                return Err(ObjectError::Busy.into());
+            }
+        }
+        let Some(guard) = guard else {
+            report.failed(&object, &s3_error!(AccessDenied));
+            continue;
+        };
+        let weight = object.key.len() + guard.weight();
+        if bytes + weight > PROPOSAL_BYTES_MAX {
+            batches.push(std::mem::take(&mut batch));
+            bytes = 0;
+        }
+        bytes += weight;
+        let named = object.version_id.clone();
+        let conditions = context.objects.stored_conditions(conditions, (bucket, &key, version), false).await?;
+        batch.push((object, Deletion { bucket, key, named, version, conditions, bypass }, guard));
+    }
+    batches.push(batch);
+    Ok(batches)
+}
+
+fn understood(object: &ObjectIdentifier) -> Result<(ObjectKey, VersionChoice, Conditions), S3Error> {
+    let key = names::key(object.key.clone())?;
+    // Unlike a delete of one object: an id that was never given is one that is not there.
+    let version = names::version(object.version_id.as_deref()).map_err(|_| s3_error!(NoSuchVersion))?;
+    let tag = object.e_tag.as_ref().map(preconditions::from_etag);
+    let conditions = preconditions::for_delete(tag.as_ref(), object.size, object.last_modified_time.as_ref())?;
+    Ok((key, version, conditions))
+}
+
+/// What is answered, key by key.
+#[derive(Debug, Default)]
+struct Report {
+    quiet: bool,
+    deleted: Vec<DeletedObject>,
+    errors: Vec<Error>,
+}
+
+impl Report {
+    /// Proposes a batch and records the outcomes. Returns the objects that have to be authorized again.
+    async fn propose(&mut self, context: &Context, batch: Batch) -> Result<Vec<ObjectIdentifier>, GatewayError> {
+        let operations = batch.iter().map(|(_, deletion, guard)| guard.clone().protect(deletion.operation())).collect();
+        let outcomes = context.client.propose(operations).await?;
+        assert_eq!(outcomes.len(), batch.len(), "each operation has one outcome");
+        let mut stale = Vec::new();
+        for ((object, deletion, _), outcome) in batch.into_iter().zip(outcomes) {
+            match deletion.done(context, outcome).await {
+                Ok(done) => self.went(object, done),
+                Err(GatewayError::Object(ObjectError::Refused(Refusal::AuthorizationChanged))) => stale.push(object),
+                Err(fault) => self.failed(&object, &fault.into()),
+            }
+        }
+        Ok(stale)
+    }
+
+    fn went(&mut self, object: ObjectIdentifier, done: Done) {
+        if self.quiet {
+            return;
+        }
+        let delete_marker_version_id = done.version_id.filter(|_| done.marker);
+        self.deleted.push(DeletedObject {
+            delete_marker: done.marker.then_some(true),
+            delete_marker_version_id,
+            key: Some(names::xml_text(object.key)),
+            version_id: object.version_id.map(names::xml_text),
+        });
+    }
+
+    fn failed(&mut self, object: &ObjectIdentifier, error: &S3Error) {
+        self.errors.push(Error {
+            code: Some(error.code().as_str().to_owned()),
+            key: Some(names::xml_text(object.key.clone())),
+            message: error_document::message(error).map(str::to_owned),
+            version_id: object.version_id.clone().map(names::xml_text),
+        });
+    }
+
+    fn output(self) -> DeleteObjectsOutput {
+        let some = |list: Vec<_>| (!list.is_empty()).then_some(list);
+        DeleteObjectsOutput {
+            deleted: some(self.deleted),
+            errors: (!self.errors.is_empty()).then_some(self.errors),
+            ..DeleteObjectsOutput::default()
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! GET and HEAD: which version, whether the client wants it, which bytes of it, and what is said beside them.
+
+use core::ops::Range;
+
+use cairn_objects::encryption::digests::DigestView;
+use cairn_objects::{ObjectBody, ObjectVersion};
+use http::{HeaderMap, HeaderName, HeaderValue};
+use s3s::dto::{
+    GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput, StorageClass, StreamingBlob, TimestampFormat,
+};
+use s3s::{S3Request, S3Response, S3Result, header, s3_error};
+
+use crate::authz::decision::Decision;
+use crate::context::Context;
+use crate::protocol::error::GatewayError;
+use crate::s3::object::part::{self, Part};
+use crate::s3::object::preconditions::{self, ReadConditions};
+use crate::s3::object::raw_headers::{NonAsciiHeaders, OriginalHeaders};
+use crate::s3::object::response_headers::{self, ResponseHeaders};
+use crate::s3::object::{range, storage_class};
+use crate::s3::sse;
+use crate::s3::sse::request::CUSTOMER_KEY_HEADERS;
+
+/// What a read asks for, besides the object.
+#[derive(Debug, Clone, Copy)]
+pub struct ReadRequest<'a> {
+    /// Which part.
+    pub part: Option<i32>,
+    /// Whether it is a GET.
+    pub with_bytes: bool,
+    /// As they were sent: what s3s makes of conditions and ranges is less than they say.
+    pub headers: &'a HeaderMap,
+}
+
+/// The headers of the answer, and its bytes where they are asked for.
+pub async fn read(
+    context: &Context,
+    decision: Decision,
+    asked: ReadRequest<'_>,
+) -> Result<(HeaderMap, Option<StreamingBlob>), GatewayError> {
+    let customer = sse::request::customer_key(asked.headers, &CUSTOMER_KEY_HEADERS)?;
+    let number = asked.part.map(part::parse_number).transpose()?;
+    let mut found = decision.object()?;
+    let newest = decision.target().version_id().is_none();
+    drop(decision);
+    let digests = found.reveal_digests(context.objects.keys(), customer.as_ref());
+    let encrypted = found.attributes.encryption.as_ref();
+    context.objects.keys().check_access(encrypted, customer.as_ref())?;
+    let (range, mut said) = decide(context, &found, &digests, newest, number, asked)?;
+    said.encryption(&cairn_objects::encryption::EncryptionStatus::new(encrypted, customer.as_ref()))?;
+    if !asked.with_bytes {
+        return Ok((said.0, None));
+    }
+    let cipher = context.objects.keys().unwrap_key(encrypted, customer.as_ref())?;
+    let body = match context.objects.read(found.into_source(cipher), range).await? {
+        ObjectBody::Whole(bytes) => StreamingBlob::from_bytes(bytes),
+        ObjectBody::Streaming(stream) => StreamingBlob::wrap(stream),
+    };
+    Ok((said.0, Some(body)))
+}
+
+/// Judges the conditions, and decides which bytes of a version are meant.
+fn decide(
+    context: &Context,
+    found: &ObjectVersion,
+    digests: &DigestView,
+    newest: bool,
+    number: Option<u16>,
+    asked: ReadRequest<'_>,
+) -> Result<(Range<u64>, ResponseHeaders), GatewayError> {
+    let ObjectVersion { attributes, modified, .. } = found;
+    let (size, etag) = (attributes.size, attributes.etag);
+    ReadConditions::from_headers(asked.headers, &preconditions::READ_HEADERS).evaluate(
+        &etag,
+        *modified,
+        context.clock.wall(),
+    )?;
+    let sent = range::from_headers(asked.headers);
+    if sent.is_some() && number.is_some() {
+        return Err(part::range_conflict());
+    }
+    let part = number.map(|number| part::find(found, digests, number)).transpose()?;
+    let sent = sent.filter(|_| preconditions::range_applies(asked.headers, &etag, *modified));
+    let range = match &part {
+        Some(part) => part.range.clone(),
+        None => range::resolve(sent.as_ref(), size)?,
+    };
+    let mut said = ResponseHeaders::for_object(attributes, range.end - range.start)?;
+    // A part without bytes is nothing that a range could name: it is answered like a whole object.
+    if (sent.is_some() || part.is_some()) && !range.is_empty() {
+        said.text(header::CONTENT_RANGE, Some(&range::content_range(&range, size)))?;
+    }
+    if let Some(count) = part.as_ref().and_then(|part| part.of) {
+        said.0.insert(header::X_AMZ_MP_PARTS_COUNT, count.into());
+    }
+    // A checksum is only said of the bytes that it is over.
+    let whole = attributes.checksum.as_ref();
+    let checksum = match &part {
+        Some(Part { checksum, .. }) => checksum.as_ref(),
+        None => whole.filter(|_| range == (0..size)),
+    };
+    if let Some(checksum) = checksum.filter(|_| asked.headers.contains_key(header::X_AMZ_CHECKSUM_MODE)) {
+        said.checksum(checksum, whole.is_some_and(|whole| whole.parts.is_some()))?;
+    }
+    // As on AWS: who names a version hears nothing of it, be it the newest one.
+    if newest {
+        let expiration = context.expiration(&found.view, found.bucket, &found.key, (attributes, *modified))?;
+        said.text(header::X_AMZ_EXPIRATION, expiration.as_deref())?;
+    }
+    let class = storage_class::header_value(&found.view, attributes.profile, &attributes.headers)?;
+    said.text(header::X_AMZ_STORAGE_CLASS, class.as_ref().map(StorageClass::as_str))?;
+    said.text(header::LAST_MODIFIED, Some(&httpdate::fmt_http_date(modified.to_system())))?;
+    said.text(header::X_AMZ_VERSION_ID, found.version_id.as_deref())?;
+    Ok((range, said))
+}
+
+/// [Reads](read) for s3s, which has a type for each of the two requests, with the same fields.
+macro_rules! read_for {
+    ($context:ident, $decision:ident, $request:ident, with_bytes: $with_bytes:literal) => {{
+        let S3Request { input, headers, extensions, .. } = $request;
+        let expires = input
+            .response_expires
+            .map(|time| response_headers::format_timestamp(&time, TimestampFormat::HttpDate))
+            .transpose()?;
+        let parameters = [
+            (header::CACHE_CONTROL, input.response_cache_control),
+            (header::CONTENT_DISPOSITION, input.response_content_disposition),
+            (header::CONTENT_ENCODING, input.response_content_encoding),
+            (header::CONTENT_LANGUAGE, input.response_content_language),
+            (header::CONTENT_TYPE, input.response_content_type),
+            (header::EXPIRES, expires),
+        ];
+        let chosen = chosen(parameters, extensions.get())?;
+        let asked = ReadRequest {
+            part: input.part_number,
+            with_bytes: $with_bytes,
+            headers: extensions.get::<OriginalHeaders>().map_or(&headers, |sent| &sent.0),
+        };
+        let (mut headers, bytes) = read($context, $decision, asked).await?;
+        headers.extend(chosen);
+        (headers, bytes)
+    }};
+}
+
+/// Answers a GET.
+pub async fn get(
+    context: &Context,
+    decision: Decision,
+    request: S3Request<GetObjectInput>,
+) -> Result<S3Response<GetObjectOutput>, GatewayError> {
+    let (headers, body) = read_for!(context, decision, request, with_bytes: true);
+    // s3s takes the status from it.
+    let content_range = headers.get(header::CONTENT_RANGE).and_then(|range| range.to_str().ok()).map(str::to_owned);
+    Ok(S3Response::with_headers(GetObjectOutput { body, content_range, ..GetObjectOutput::default() }, headers))
+}
+
+/// Answers a HEAD.
+pub async fn head(
+    context: &Context,
+    decision: Decision,
+    request: S3Request<HeadObjectInput>,
+) -> Result<S3Response<HeadObjectOutput>, GatewayError> {
+    let (headers, _) = read_for!(context, decision, request, with_bytes: false);
+    Ok(S3Response::with_headers(HeadObjectOutput::default(), headers))
+}
+
+/// What `response-*` parameters want to be said instead of what is kept: those that s3s has read, and those that went around it.
+fn chosen(parameters: [(HeaderName, Option<String>); 6], texts: Option<&NonAsciiHeaders>) -> S3Result<HeaderMap> {
+    let parameters = parameters.into_iter().filter_map(|(name, text)| Some((name, text?)));
+    let mut chosen = HeaderMap::new();
+    for (name, text) in texts.into_iter().flat_map(NonAsciiHeaders::iter).chain(parameters) {
+        let value = HeaderValue::try_from(text)
+            .map_err(|_| s3_error!(InvalidRequest, "response-{name} cannot be a header."))?;
+        chosen.insert(name, value);
+    }
+    Ok(chosen)
+}

@@ -1,0 +1,202 @@
+//! Retention and legal holds of versions: between S3's words and the state machine, which alone decides what they keep.
+
+use cairn_core::{VersionId, WallTime};
+use cairn_state_machine::Outcome;
+use cairn_state_machine::operation::Operation;
+use cairn_state_machine::rows::lock::{Bypass, Retention, RetentionMode, VersionLock};
+use s3s::dto::{
+    GetObjectLegalHoldOutput, GetObjectRetentionOutput, ObjectLockLegalHold, ObjectLockLegalHoldStatus,
+    ObjectLockRetention, ObjectLockRetentionMode, PutObjectLegalHoldInput, PutObjectRetentionInput, Timestamp,
+};
+use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
+
+use crate::authz::authorized_write::AuthorizedWrite;
+use crate::authz::decision::Decision;
+use crate::context::Context;
+use crate::protocol::error::{GatewayError, missing_lock_configuration, unexpected};
+use crate::protocol::names;
+
+/// The mode that a client names.
+pub fn parse_mode(name: Option<&str>) -> S3Result<RetentionMode> {
+    match name {
+        Some(ObjectLockRetentionMode::GOVERNANCE) => Ok(RetentionMode::Governance),
+        Some(ObjectLockRetentionMode::COMPLIANCE) => Ok(RetentionMode::Compliance),
+        _ => Err(s3_error!(MalformedXML)),
+    }
+}
+
+fn name_of(mode: RetentionMode) -> &'static str {
+    match mode {
+        RetentionMode::Governance => ObjectLockRetentionMode::GOVERNANCE,
+        RetentionMode::Compliance => ObjectLockRetentionMode::COMPLIANCE,
+    }
+}
+
+/// A mode as documents and headers show it.
+pub fn mode_to_s3(mode: RetentionMode) -> ObjectLockRetentionMode {
+    ObjectLockRetentionMode::from_static(name_of(mode))
+}
+
+fn hold_named(status: Option<&str>) -> Option<bool> {
+    match status {
+        Some(ObjectLockLegalHoldStatus::ON) => Some(true),
+        Some(ObjectLockLegalHoldStatus::OFF) => Some(false),
+        _ => None,
+    }
+}
+
+/// The status of a hold as it is shown.
+pub fn hold_to_s3(held: bool) -> ObjectLockLegalHoldStatus {
+    ObjectLockLegalHoldStatus::from_static(if held {
+        ObjectLockLegalHoldStatus::ON
+    } else {
+        ObjectLockLegalHoldStatus::OFF
+    })
+}
+
+/// What `x-amz-object-lock-*` says of an object that is about to be made; `None` where there is no such header.
+pub fn from_headers(mode: Option<&str>, until: Option<Timestamp>, hold: Option<&str>) -> S3Result<Option<VersionLock>> {
+    let invalid = |what: &str| s3_error!(InvalidArgument, "{what}");
+    let retention = match (mode, until) {
+        (None, None) => None,
+        (Some(mode), Some(until)) => {
+            let mode = parse_mode(Some(mode)).map_err(|_| invalid("Unknown wormMode directive."))?;
+            Some(Retention { mode, until: moment(until)? })
+        }
+        _ => {
+            return Err(invalid(
+                "x-amz-object-lock-retain-until-date and x-amz-object-lock-mode must both be supplied",
+            ));
+        }
+    };
+    let legal_hold = match hold {
+        None => None,
+        Some(_) => Some(hold_named(hold).ok_or_else(|| invalid("Legal Hold must be either of 'ON' or 'OFF'"))?),
+    };
+    let lock = VersionLock { retention, legal_hold };
+    Ok((lock != VersionLock::default()).then_some(lock))
+}
+
+fn moment(time: Timestamp) -> S3Result<WallTime> {
+    let millis = time::OffsetDateTime::from(time).unix_timestamp_nanos() / 1_000_000;
+    let until = u64::try_from(millis).map(WallTime).map_err(|_| past())?;
+    if until > WallTime::LATEST {
+        return Err(s3_error!(InvalidArgument, "The retain until date must be before the year 10000."));
+    }
+    Ok(until)
+}
+
+fn past() -> S3Error {
+    s3_error!(InvalidArgument, "The retain until date must be in the future!")
+}
+
+/// A retention that is over before it begins would be a promise of nothing.
+pub fn require_future_date(lock: Option<&VersionLock>, now: WallTime) -> S3Result<()> {
+    match lock.and_then(|lock| lock.retention) {
+        Some(retention) if retention.until <= now => Err(past()),
+        _ => Ok(()),
+    }
+}
+
+/// What a request says of governance: who it may be bypassed for is judged before it gets here.
+pub fn bypass(asked: Option<bool>) -> Option<Bypass> {
+    asked.unwrap_or(false).then_some(Bypass::Governance)
+}
+
+/// Says until when a version is retained.
+pub fn get_retention(decision: &Decision) -> Result<GetObjectRetentionOutput, GatewayError> {
+    let lock = lock_of(decision)?;
+    let Retention { mode, until } = lock.retention.ok_or_else(unlocked)?;
+    let retain_until_date = Some(names::timestamp(until));
+    Ok(GetObjectRetentionOutput {
+        retention: Some(ObjectLockRetention { mode: Some(mode_to_s3(mode)), retain_until_date }),
+    })
+}
+
+/// Says whether a version is on legal hold.
+pub fn get_hold(decision: &Decision) -> Result<GetObjectLegalHoldOutput, GatewayError> {
+    let lock = lock_of(decision)?;
+    let held = lock.legal_hold.ok_or_else(unlocked)?;
+    Ok(GetObjectLegalHoldOutput { legal_hold: Some(ObjectLockLegalHold { status: Some(hold_to_s3(held)) }) })
+}
+
+fn unlocked() -> S3Error {
+    let message = "The specified object does not have a ObjectLock configuration";
+    let mut error = S3Error::with_message(S3ErrorCode::Custom("NoSuchObjectLockConfiguration".into()), message);
+    error.set_status_code(http::StatusCode::NOT_FOUND);
+    error
+}
+
+fn lock_of(decision: &Decision) -> Result<VersionLock, GatewayError> {
+    let attributes = decision.object()?.attributes;
+    decision.target().row.lock.ok_or_else(missing_lock_configuration)?;
+    Ok(attributes.lock.unwrap_or_default())
+}
+
+/// Retains a version. An empty document lifts what may be lifted.
+pub async fn put_retention(
+    context: &Context,
+    mut authorized: AuthorizedWrite,
+    input: PutObjectRetentionInput,
+) -> Result<Option<String>, GatewayError> {
+    let target = authorized.peek().await?.target().clone();
+    let retention = match input.retention {
+        None => return Err(s3_error!(MissingRequestBodyError).into()),
+        Some(ObjectLockRetention { mode: None, retain_until_date: None }) => None,
+        Some(ObjectLockRetention { mode, retain_until_date: Some(until) }) => {
+            let mode = parse_mode(mode.as_ref().map(ObjectLockRetentionMode::as_str))?;
+            Some(Retention { mode, until: moment(until)? })
+        }
+        Some(_) => return Err(s3_error!(MalformedXML).into()),
+    };
+    require_future_date(Some(&VersionLock { retention, legal_hold: None }), context.clock.wall())?;
+    let (bucket, key, version) = (target.bucket, target.key()?, target.version()?);
+    let bypass = bypass(input.bypass_governance_retention);
+    amended(authorized, Operation::SetRetention { bucket, key, version, retention, bypass }).await
+}
+
+/// Puts a version on legal hold, or lifts the hold.
+pub async fn put_hold(
+    mut authorized: AuthorizedWrite,
+    input: PutObjectLegalHoldInput,
+) -> Result<Option<String>, GatewayError> {
+    let target = authorized.peek().await?.target().clone();
+    let status = input.legal_hold.ok_or_else(|| s3_error!(MissingRequestBodyError))?.status;
+    let held = hold_named(status.as_ref().map(ObjectLockLegalHoldStatus::as_str));
+    let held = held.ok_or_else(|| s3_error!(MalformedXML))?;
+    let (bucket, key, version) = (target.bucket, target.key()?, target.version()?);
+    amended(authorized, Operation::SetLegalHold { bucket, key, version, held }).await
+}
+
+async fn amended(mut authorized: AuthorizedWrite, operation: Operation) -> Result<Option<String>, GatewayError> {
+    match authorized.commit(|_| Ok(operation.clone())).await? {
+        Outcome::Amended { version, null } => Ok((!null).then(|| VersionId::to_string(&version))),
+        other => Err(unexpected("the lock of a version", &other)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn headers_say_all_of_a_retention_or_nothing() {
+        let until = || Some(names::timestamp(WallTime(5_000)));
+        let retention = Some(Retention { mode: RetentionMode::Compliance, until: WallTime(5_000) });
+        let lock = |retention, legal_hold| Some(VersionLock { retention, legal_hold });
+        assert_eq!(from_headers(None, None, None).unwrap(), None);
+        assert_eq!(from_headers(Some("COMPLIANCE"), until(), None).unwrap(), lock(retention, None));
+        assert_eq!(from_headers(Some("COMPLIANCE"), until(), Some("OFF")).unwrap(), lock(retention, Some(false)));
+        assert_eq!(from_headers(None, None, Some("ON")).unwrap(), lock(None, Some(true)));
+        for (mode, until, hold) in [
+            (Some("COMPLIANCE"), None, None),
+            (None, until(), None),
+            (Some("compliance"), until(), None),
+            (None, None, Some("on")),
+        ] {
+            assert_eq!(from_headers(mode, until, hold).unwrap_err().code().as_str(), "InvalidArgument");
+        }
+        require_future_date(lock(retention, None).as_ref(), WallTime(4_999)).unwrap();
+        assert!(require_future_date(lock(retention, None).as_ref(), WallTime(5_000)).is_err());
+    }
+}

@@ -1,0 +1,87 @@
+//! PUT: an object, and what is answered.
+
+use cairn_core::VersionId;
+use cairn_objects::encryption::WrappedDataKey;
+use cairn_objects::encryption::digests::DigestView;
+use cairn_objects::{Destination, NewEntry, Stored, UploadBody};
+use cairn_state_machine::Outcome;
+use cairn_state_machine::operation::VersionChoice;
+use cairn_state_machine::rows::encryption::Encryption;
+use cairn_state_machine::rows::object::Attributes;
+use http::{Extensions, HeaderMap};
+use s3s::dto::PutObjectInput;
+use s3s::{TrailingHeaders, header, s3_error};
+
+use crate::authz::authorized_write::AuthorizedWrite;
+use crate::context::Context;
+use crate::protocol::checksum_headers;
+use crate::protocol::error::{GatewayError, unexpected};
+use crate::s3::object::attributes::ObjectHeaders;
+use crate::s3::object::request_body::{self, UnknownLength};
+use crate::s3::object::response_headers::ResponseHeaders;
+use crate::s3::object::{lock, preconditions, storage_class};
+
+/// Stores an object, and empties the input for that. The headers of the answer.
+pub async fn put(
+    context: &Context,
+    mut authorized: AuthorizedWrite,
+    input: &mut PutObjectInput,
+    headers: &HeaderMap,
+    extensions: &Extensions,
+    trailing: Option<TrailingHeaders>,
+) -> Result<HeaderMap, GatewayError> {
+    let body = input.body.take().ok_or_else(|| s3_error!(MissingRequestBodyError))?;
+    let mut described = ObjectHeaders::take(input)?;
+    lock::require_future_date(described.lock.as_ref(), context.clock.wall())?;
+    let conditions = preconditions::for_put(input.if_match.as_ref(), input.if_none_match.as_ref())?;
+    let (upload, size) = match extensions.get::<UnknownLength>() {
+        Some(at_end) => (
+            UploadBody::with_unknown_length(Box::pin(body), at_end.bytes_max, checksum_headers::from_headers(headers)?),
+            None,
+        ),
+        None => {
+            let upload = request_body::with_declared_length(body, input.content_length, headers, trailing, extensions)?;
+            let size = Some(upload.left());
+            (upload, size)
+        }
+    };
+    let decision = authorized.decide().await?;
+    let (bucket, key) = (decision.bucket(), decision.target().key()?);
+    let profile = storage_class::choose(decision.view(), bucket, &mut described)?;
+    let sealed = context.new_data_key(bucket, headers)?;
+    let (guard, acl) = (decision.guard()?, decision.new_object_acl(headers)?);
+    drop(decision);
+    let named = key.clone();
+    let (cipher, encryption, encrypted) = WrappedDataKey::parts(sealed);
+    let digests = DigestView::new(encryption.as_ref(), cipher.as_ref());
+    let conditions =
+        context.objects.stored_conditions(conditions, (bucket, &key, VersionChoice::Newest), cipher.is_some()).await?;
+    let weight = described.weight() + encryption.as_ref().map_or(0, Encryption::weight);
+    let to = Destination { bucket, key, profile, part: None, cipher, weight, guard, acl };
+    let purpose = move |size, etag, checksum| NewEntry::Object {
+        attributes: Attributes { encryption, ..described.attributes(profile, size, etag, checksum) },
+        conditions,
+    };
+    let Stored { outcome, etag, checksum } = context.objects.put(&mut authorized, upload, to, purpose).await?;
+    let (version, null) = version_of(outcome)?;
+    let mut said = ResponseHeaders::with_etag(&digests.etag(etag))?;
+    said.text(header::X_AMZ_EXPIRATION, context.new_object_expiration(bucket, &named, version).await.as_deref())?;
+    said.text(header::X_AMZ_VERSION_ID, (!null).then(|| version.to_string()).as_deref())?;
+    if let Some(size) = size {
+        // AWS says it of some buckets only, and some clients count on it.
+        said.0.insert(header::X_AMZ_OBJECT_SIZE, size.into());
+    }
+    said.encryption(&encrypted)?;
+    if let Some(checksum) = &digests.checksum(checksum) {
+        said.checksum(checksum, false)?;
+    }
+    Ok(said.0)
+}
+
+/// The version, and whether clients know it as `null`.
+fn version_of(outcome: Outcome) -> Result<(VersionId, bool), GatewayError> {
+    match outcome {
+        Outcome::Put { version, null, .. } => Ok((version, null)),
+        other => Err(unexpected("a PUT", &other)),
+    }
+}

@@ -1,0 +1,56 @@
+//! Converts the body of a PutObject or UploadPart request into an upload for the object store.
+
+use cairn_core::units::PUT_BYTES_MAX;
+use cairn_objects::UploadBody;
+use http::{Extensions, HeaderMap};
+use s3s::dto::StreamingBlob;
+use s3s::{TrailingHeaders, s3_error};
+
+use crate::http::body::BodyError;
+use crate::protocol::checksum_headers;
+use crate::protocol::error::GatewayError;
+
+/// Says of a request, among its extensions, that nobody knows the length of its body before its end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct UnknownLength {
+    /// How long it may become.
+    pub bytes_max: u64,
+}
+
+/// A body with a declared length, which S3 requires. The trailers of a normalized request are in its `extensions`.
+pub fn with_declared_length(
+    stream: StreamingBlob,
+    declared: Option<i64>,
+    headers: &HeaderMap,
+    trailers: Option<TrailingHeaders>,
+    extensions: &Extensions,
+) -> Result<UploadBody, GatewayError> {
+    let declared = declared.ok_or_else(|| s3_error!(MissingContentLength))?;
+    let length = u64::try_from(declared).map_err(|_| s3_error!(InvalidArgument, "A negative length."))?;
+    // Takes precedence over errors in the checksum headers.
+    if length > PUT_BYTES_MAX {
+        return Err(BodyError::TooLarge.into());
+    }
+    let body = UploadBody::new(Box::pin(stream), length, checksum_headers::from_headers(headers)?)?;
+    let Some(trailers) = trailers.or_else(|| extensions.get().cloned()) else { return Ok(body) };
+    Ok(body.with_trailer(Box::new(move |kind| {
+        checksum_headers::from_trailers(&trailers.take().unwrap_or_default(), kind)
+    })))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn upload(declared: Option<i64>) -> Result<UploadBody, GatewayError> {
+        with_declared_length(bytes::Bytes::new().into(), declared, &HeaderMap::new(), None, &Extensions::new())
+    }
+
+    #[test]
+    fn a_length_is_demanded_and_bounded() {
+        let code = |fault| s3s::S3Error::from(fault).code().as_str().to_owned();
+        assert_eq!(code(upload(None).unwrap_err()), "MissingContentLength");
+        assert_eq!(code(upload(Some(5 << 30 | 1)).unwrap_err()), "EntityTooLarge");
+        assert_eq!(upload(Some(5 << 30)).unwrap().left(), 5 << 30);
+    }
+}

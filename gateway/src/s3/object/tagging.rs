@@ -1,0 +1,46 @@
+//! Tags of a version: said, changed and taken away without touching its bytes.
+
+use cairn_core::VersionId;
+use cairn_state_machine::Outcome;
+use cairn_state_machine::operation::Operation;
+use s3s::dto::{DeleteObjectTaggingOutput, GetObjectTaggingOutput, PutObjectTaggingInput, PutObjectTaggingOutput};
+
+use crate::authz::authorized_write::AuthorizedWrite;
+use crate::authz::decision::Decision;
+use crate::protocol::error::{GatewayError, unexpected};
+use crate::protocol::tags::{self, OBJECT_TAGS_MAX, Tags};
+
+/// Says which tags a version has.
+pub fn get(decision: &Decision) -> Result<GetObjectTaggingOutput, GatewayError> {
+    let found = decision.object()?;
+    let tag_set = tags::to_tag_set(found.attributes.tags.unwrap_or_default());
+    Ok(GetObjectTaggingOutput { tag_set, version_id: found.version_id })
+}
+
+/// Gives a version these tags and no others.
+pub async fn put(
+    authorized: AuthorizedWrite,
+    input: PutObjectTaggingInput,
+) -> Result<PutObjectTaggingOutput, GatewayError> {
+    let tags = tags::from_tag_set(input.tagging.tag_set, OBJECT_TAGS_MAX)?;
+    let version_id = set(authorized, tags).await?;
+    Ok(PutObjectTaggingOutput { version_id })
+}
+
+/// Takes all tags of a version away.
+pub async fn delete(authorized: AuthorizedWrite) -> Result<DeleteObjectTaggingOutput, GatewayError> {
+    let version_id = set(authorized, Tags::new()).await?;
+    Ok(DeleteObjectTaggingOutput { version_id })
+}
+
+async fn set(mut authorized: AuthorizedWrite, tags: Tags) -> Result<Option<String>, GatewayError> {
+    let target = authorized.peek().await?.target().clone();
+    let (bucket, key, version) = (target.bucket, target.key()?, target.version()?);
+    let operation = Operation::SetObjectTags { bucket, key, version, tags: (!tags.is_empty()).then_some(tags) };
+    match authorized.commit(|_| Ok(operation.clone())).await? {
+        // A bucket that never kept versions does not speak of them.
+        Outcome::Amended { version, null: false } => Ok(Some(VersionId::to_string(&version))),
+        Outcome::Amended { null: true, .. } => Ok(target.version_id().map(str::to_owned)),
+        other => Err(unexpected("tags of an object", &other)),
+    }
+}

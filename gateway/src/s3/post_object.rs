@@ -1,0 +1,196 @@
+//! Uploads from browsers: `POST` to a bucket with a form that carries the file.
+//!
+//! ```text
+//! head of the form -+-> fields -> who signed its policy -> does the policy allow these fields --+
+//!  (at most 32 KiB) |                                                                           v
+//!                   +-> file, as it comes -------------------------------> PUT, behind the signatures, through all guards
+//! ```
+//! A form says with its fields what other requests say with headers. So once its policy was verified and allows what is
+//! asked, it becomes the PUT that it stands for, and everything that is judged of a PUT is judged of it: which headers
+//! are built, who may write there, what an object may be. The file is never kept: it streams, however large it is. Only
+//! what stands before it is held, and that is bounded.
+//!
+//! How long the file is, nobody knows before its end: fields behind it are allowed and ignored, as in S3. The length of
+//! the request bounds it.
+
+mod success;
+
+use bytes::{Bytes, BytesMut};
+use cairn_core::units::PUT_BYTES_MAX;
+use http::header::HOST;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, request};
+use http_body_util::BodyExt;
+use s3s::dto::Tagging;
+use s3s::service::S3Service;
+use s3s::xml::{Deserialize, Deserializer};
+use s3s::{Body, HttpResponse, S3Result, s3_error};
+
+use crate::authn::Authenticator;
+use crate::http::body::BodyError;
+use crate::http::headers::{CLIENT_HEADERS, content_length};
+use crate::http::host::Hosts;
+use crate::http::peer::scheme;
+use crate::http::url_encoding;
+use crate::protocol::form::{self, Form, HEAD_BYTES_MAX, Progress};
+use crate::protocol::form_file::FileBody;
+use crate::protocol::{response, tags};
+use crate::s3::object::raw_headers::NonAsciiHeaders;
+use crate::s3::object::request_body::UnknownLength;
+
+/// Fields that are headers of the same name.
+const HEADERS: &[&str] =
+    &["cache-control", "content-disposition", "content-encoding", "content-language", "content-type", "expires"];
+
+/// Fields that say who asks, and are nothing to a PUT.
+const OF_SIGNATURES: &[&str] = &["x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-signature"];
+
+/// Answers a form.
+pub async fn post(
+    authenticator: &Authenticator,
+    verified: &S3Service,
+    request: Request<Body>,
+) -> S3Result<HttpResponse> {
+    let (head, mut body) = request.into_parts();
+    let bucket = bucket_name(&authenticator.hosts, &head)?;
+    let boundary = form::boundary(&head.headers)?;
+    let declared = content_length(&head.headers).ok_or_else(|| s3_error!(MissingContentLength))?;
+    let (form, rest) = begin(&mut body, &boundary).await?;
+    let key = key_of(&form)?;
+    let (caller, range) = match authenticator.verify_form(&form).await? {
+        Some((caller, policy)) => {
+            policy.evaluate(&form, &bucket, authenticator.clock.wall())?;
+            (Some(caller), policy.length)
+        }
+        None => (None, 0..=PUT_BYTES_MAX),
+    };
+    // Behind the file there is at least the end of the form.
+    let bytes_max = declared.saturating_sub((form.consumed + boundary.len() + form::END_BYTES) as u64);
+    if bytes_max < *range.start() {
+        return Err(BodyError::TooSmall.into());
+    }
+    let file = FileBody::new(body, rest, &boundary, range);
+    let mut put = Request::new(Body::http_body_unsync(file));
+    *put.method_mut() = Method::PUT;
+    *put.uri_mut() = target(&head.uri, &key)?;
+    *put.headers_mut() = headers(&form, &head.headers)?;
+    *put.extensions_mut() = head.extensions;
+    put.extensions_mut().insert(UnknownLength { bytes_max });
+    if let Some(texts) = NonAsciiHeaders::take(put.headers_mut()) {
+        put.extensions_mut().insert(texts);
+    }
+    if let Some(caller) = caller {
+        put.extensions_mut().insert(caller);
+    }
+    let host = head.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    let location = format!("{}://{host}{}", scheme(put.extensions()), put.uri().path());
+    let done = response::call(verified, put).await;
+    if !done.status().is_success() {
+        return Ok(done);
+    }
+    Ok(success::respond(done, &form, &success::CreatedObject { bucket: &bucket, key: &key, location: &location }))
+}
+
+/// The bucket that the form is sent to: a form never names an object in its address.
+fn bucket_name(hosts: &Hosts, head: &request::Parts) -> S3Result<String> {
+    if head.uri.query().is_some_and(|query| !query.is_empty()) {
+        return Err(s3_error!(NotImplemented, "A form takes no parameters in its address."));
+    }
+    let path = head.uri.path().trim_matches('/');
+    match hosts.bucket_name(&head.headers, &head.uri) {
+        Some(bucket) if path.is_empty() => Ok(bucket),
+        None if !path.is_empty() && !path.contains('/') => Ok(path.to_owned()),
+        _ => Err(s3_error!(MethodNotAllowed)),
+    }
+}
+
+/// Reads until the file begins. What came with that of the file is given back.
+async fn begin(body: &mut Body, boundary: &str) -> S3Result<(Form, Bytes)> {
+    let (mut begun, mut parsed_bytes, mut ended) = (BytesMut::new(), 0, false);
+    while !ended {
+        let frame = body.frame().await.transpose().map_err(|error| BodyError::classify(&*error))?;
+        ended = frame.is_none();
+        let mut data = frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
+        // A frame may be longer than what is kept: the file may begin in it.
+        let kept = data.split_to(data.len().min(HEAD_BYTES_MAX - begun.len()));
+        begun.extend_from_slice(&kept);
+        // Each attempt parses from the start. Waiting until the input has doubled keeps the total linear for any size of frames.
+        if !ended && begun.len() < HEAD_BYTES_MAX.min(2 * parsed_bytes) {
+            continue;
+        }
+        parsed_bytes = begun.len();
+        match form::read(&begun, boundary)? {
+            Progress::File(mut form) => {
+                form.expand()?;
+                let mut rest = begun.split_off(form.consumed);
+                rest.extend_from_slice(&data);
+                return Ok((form, rest.freeze()));
+            }
+            Progress::Incomplete if begun.len() == HEAD_BYTES_MAX => {
+                return Err(s3_error!(MaxPostPreDataLengthExceededError));
+            }
+            Progress::Incomplete => {}
+        }
+    }
+    Err(form::malformed())
+}
+
+fn key_of(form: &Form) -> S3Result<String> {
+    let key = form.field("key").filter(|key| !key.is_empty());
+    key.map(str::to_owned).ok_or_else(|| {
+        s3_error!(
+            InvalidArgument,
+            "Bucket POST must contain a field named 'key'.  If it is specified, please check the order of the fields."
+        )
+    })
+}
+
+/// Where the PUT goes.
+fn target(uri: &Uri, key: &str) -> S3Result<Uri> {
+    let path = format!("{}/{}", uri.path().trim_end_matches('/'), url_encoding::encode(key));
+    path.parse().map_err(|_| s3_error!(KeyTooLongError))
+}
+
+/// The headers of the PUT.
+fn headers(form: &Form, sent: &HeaderMap) -> S3Result<HeaderMap> {
+    let mut headers = HeaderMap::new();
+    for name in ["host"].iter().chain(CLIENT_HEADERS) {
+        for value in sent.get_all(*name) {
+            headers.append(*name, value.clone());
+        }
+    }
+    for (name, value) in &form.fields {
+        let header = match name.as_str() {
+            "acl" => "x-amz-acl",
+            "tagging" => {
+                let tags = tagging(value)?;
+                headers.insert("x-amz-tagging", header_value("tagging", &tags)?);
+                continue;
+            }
+            "success_action_status" | "success_action_redirect" | "policy" | "signature" => continue,
+            name if HEADERS.contains(&name) => name,
+            name if name.starts_with("x-amz-") && !OF_SIGNATURES.contains(&name) => name,
+            // A field that nobody knows says nothing about the object. What a signed form may not say, its policy refused.
+            _ => continue,
+        };
+        let header = HeaderName::try_from(header).map_err(|_| s3_error!(InvalidArgument, "{name} is no header."))?;
+        headers.insert(header, header_value(name, value)?);
+    }
+    Ok(headers)
+}
+
+fn header_value(name: &str, value: &str) -> S3Result<HeaderValue> {
+    HeaderValue::from_bytes(value.as_bytes())
+        .map_err(|_| s3_error!(InvalidArgument, "The field {name} cannot be a header."))
+}
+
+/// The document of tags that a form carries, as the header that a PUT carries.
+fn tagging(document: &str) -> S3Result<String> {
+    let malformed = |_| s3_error!(MalformedXML);
+    let mut xml = Deserializer::new(document.as_bytes());
+    let tagging = Tagging::deserialize(&mut xml).map_err(malformed)?;
+    xml.expect_eof().map_err(malformed)?;
+    let pair =
+        |(name, value): (String, String)| format!("{}={}", url_encoding::encode(&name), url_encoding::encode(&value));
+    let pairs: Vec<_> = tags::from_tag_set(tagging.tag_set, tags::OBJECT_TAGS_MAX)?.into_iter().map(pair).collect();
+    Ok(pairs.join("&"))
+}

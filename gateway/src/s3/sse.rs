@@ -1,0 +1,97 @@
+//! Server-side encryption (SSE-S3, SSE-KMS and SSE-C) in requests and responses. `cairn-objects` manages the keys.
+
+pub mod request;
+pub mod response;
+
+use cairn_core::BucketId;
+use cairn_objects::encryption::{EncryptionMode, WrappedDataKey};
+use http::HeaderMap;
+
+use self::request::encryption_mode;
+use crate::context::Context;
+use crate::protocol::error::GatewayError;
+
+impl Context {
+    /// Generates the data key of a new object, in the mode that the request or else the bucket's default selects. Returns `None` if
+    /// the object is not to be encrypted. The bucket's default may be read from a stale view.
+    pub fn new_data_key(&self, bucket: BucketId, headers: &HeaderMap) -> Result<Option<WrappedDataKey>, GatewayError> {
+        let mode = match encryption_mode(headers)? {
+            Some(mode) => Some(mode),
+            None => EncryptionMode::bucket_default(&self.client.read_stale(), bucket)?,
+        };
+        Ok(mode.map(|mode| self.objects.keys().generate(&mode)).transpose()?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::entropy::SeededEntropy;
+
+    use super::*;
+    use cairn_objects::MasterKeys;
+    use cairn_objects::ObjectError;
+    use cairn_objects::encryption::CustomerKey;
+    use cairn_objects::encryption::KeyManager;
+    use cairn_objects::encryption::keys::WrappingKey;
+    use s3s::S3Error;
+
+    const KEYS: &str =
+        "new AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\nold //////////////////////////////////////////8=";
+
+    fn data_keys(text: &str) -> KeyManager {
+        let masters = if text.is_empty() { MasterKeys::default() } else { MasterKeys::parse(text).unwrap() };
+        KeyManager::new(masters, SeededEntropy::new(1))
+    }
+
+    fn customer(byte: u8) -> CustomerKey {
+        CustomerKey { wrapping: WrappingKey::from_customer_key(&[byte; 32]), md5: format!("of {byte}") }
+    }
+
+    fn code<T>(result: Result<T, ObjectError>) -> Option<String> {
+        result.err().map(|fault| S3Error::from(GatewayError::from(fault)).code().as_str().to_owned())
+    }
+
+    #[test]
+    fn master_keys_open_what_they_have_sealed_for_as_long_as_they_are_there() {
+        let both = data_keys(KEYS);
+        for (mode, name) in [
+            (EncryptionMode::Server, "new"),
+            (EncryptionMode::Named(None), "new"),
+            (EncryptionMode::Named(Some("old".into())), "old"),
+            (EncryptionMode::Named(Some("arn:aws:kms:eu-north-1:1:key/old".into())), "old"),
+        ] {
+            let WrappedDataKey { data, encryption, .. } = both.generate(&mode).unwrap();
+            assert!(encryption.is_sound());
+            assert_eq!(encryption.master.as_deref(), Some(name));
+            assert_eq!(both.unwrap_key(Some(&encryption), None).unwrap().unwrap().as_bytes(), data.as_bytes());
+            assert_eq!(code(both.unwrap_key(Some(&encryption), Some(&customer(1)))).as_deref(), Some("InvalidRequest"));
+            for others in ["", "other AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8="] {
+                let without = data_keys(others);
+                let lost = without.unwrap_key(Some(&encryption), None).unwrap_err();
+                assert!(matches!(&lost, ObjectError::NoMasterKey { name: missing } if missing == name), "{lost}");
+                without.check_access(Some(&encryption), None).unwrap();
+            }
+        }
+        let unknown = both.generate(&EncryptionMode::Named(Some("third".into()))).unwrap_err();
+        assert_eq!(S3Error::from(GatewayError::from(unknown)).code().as_str(), "KMS.NotFoundException");
+        let none = data_keys("").generate(&EncryptionMode::Server).unwrap_err();
+        assert_eq!(S3Error::from(GatewayError::from(none)).code().as_str(), "NotImplemented");
+    }
+
+    #[test]
+    fn what_a_customer_sealed_opens_for_that_customer_alone() {
+        let keys = data_keys("");
+        let WrappedDataKey { data, encryption, .. } = keys.generate(&EncryptionMode::Customer(customer(1))).unwrap();
+        assert!(encryption.is_sound());
+        assert_eq!(
+            keys.unwrap_key(Some(&encryption), Some(&customer(1))).unwrap().unwrap().as_bytes(),
+            data.as_bytes()
+        );
+        for sent in [None, Some(&customer(2))] {
+            assert_eq!(code(keys.unwrap_key(Some(&encryption), sent)).as_deref(), Some("InvalidRequest"));
+            assert_eq!(code(keys.check_access(Some(&encryption), sent)).as_deref(), Some("InvalidRequest"));
+        }
+        assert!(keys.unwrap_key(None, None).unwrap().is_none());
+        assert_eq!(code(keys.unwrap_key(None, Some(&customer(1)))).as_deref(), Some("InvalidRequest"));
+    }
+}

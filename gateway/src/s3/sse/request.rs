@@ -1,0 +1,194 @@
+//! Parses the server-side encryption headers of a request.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use cairn_md5::Md5;
+use cairn_objects::encryption::keys::{WrappingKey, decode_key};
+use cairn_objects::encryption::{AES256, CustomerKey, EncryptionMode, EncryptionStatus, KMS, master_key_name};
+use cairn_state_machine::rows::encryption::Encryption;
+use http::HeaderMap;
+use s3s::{S3Error, S3Result, s3_error};
+use subtle::ConstantTimeEq;
+
+use crate::http::headers::text;
+
+/// The header that names the method.
+pub const METHOD_HEADER: &str = "x-amz-server-side-encryption";
+
+/// The header that names a master key.
+pub const KEY_ID_HEADER: &str = "x-amz-server-side-encryption-aws-kms-key-id";
+
+/// The headers of a customer's key: its algorithm, the key, its MD5.
+pub const CUSTOMER_KEY_HEADERS: [&str; 3] = [
+    "x-amz-server-side-encryption-customer-algorithm",
+    "x-amz-server-side-encryption-customer-key",
+    "x-amz-server-side-encryption-customer-key-md5",
+];
+
+/// The same of the source of a copy.
+pub const COPY_SOURCE_KEY_HEADERS: [&str; 3] = [
+    "x-amz-copy-source-server-side-encryption-customer-algorithm",
+    "x-amz-copy-source-server-side-encryption-customer-key",
+    "x-amz-copy-source-server-side-encryption-customer-key-md5",
+];
+
+/// The method that encrypts twice.
+const KMS_TWICE: &str = "aws:kms:dsse";
+
+/// What is missing of a customer's key.
+fn must_provide(what: &str) -> S3Error {
+    s3_error!(
+        InvalidArgument,
+        "Requests specifying Server Side Encryption with Customer provided keys must provide {what}."
+    )
+}
+
+/// Whether a request about an upload repeats what was said when that began, if it says anything of it. AWS refuses that; other servers
+/// pass over it, so there are clients that do it.
+pub fn validate_repeated(headers: &HeaderMap, kept: Option<&Encryption>) -> S3Result<()> {
+    let (method, key) = (text(headers, METHOD_HEADER), text(headers, KEY_ID_HEADER).map(master_key_name));
+    let said = EncryptionStatus::new(kept, None);
+    let same = method.is_none_or(|method| said.method == Some(method))
+        && key.is_none_or(|key| said.key.as_deref() == Some(key));
+    if same { Ok(()) } else { Err(s3_error!(InvalidArgument, "An upload is encrypted as was said when it began.")) }
+}
+
+/// The key that a request sends in these headers, if it sends one.
+pub fn customer_key(headers: &HeaderMap, names: &[&str; 3]) -> S3Result<Option<CustomerKey>> {
+    let [algorithm, key, md5] = names.map(|name| text(headers, name));
+    if algorithm.or(key).or(md5).is_none() {
+        return Ok(None);
+    }
+    match algorithm {
+        Some(AES256) => {}
+        Some(_) => {
+            return Err(s3_error!(
+                InvalidEncryptionAlgorithmError,
+                "The Encryption request you specified is not valid. Supported value: AES256."
+            ));
+        }
+        None => return Err(must_provide("a valid encryption algorithm")),
+    }
+    let key = key.ok_or_else(|| must_provide("an appropriate secret key"))?;
+    let key = decode_key(key)
+        .ok_or_else(|| s3_error!(InvalidArgument, "The secret key was invalid for the specified algorithm."))?;
+    let said = md5.ok_or_else(|| must_provide("the client calculated MD5 of the secret key"))?;
+    let mut md5 = Md5::default();
+    md5.update(&key[..]);
+    let md5 = BASE64.encode(md5.finish());
+    if !bool::from(said.as_bytes().ct_eq(md5.as_bytes())) {
+        return Err(s3_error!(
+            InvalidArgument,
+            "The calculated MD5 hash of the key did not match the hash that was provided."
+        ));
+    }
+    Ok(Some(CustomerKey { wrapping: WrappingKey::from_customer_key(&key), md5 }))
+}
+
+/// What the request asks for that makes something new; nothing where it leaves that to the bucket.
+pub fn encryption_mode(headers: &HeaderMap) -> S3Result<Option<EncryptionMode>> {
+    let (method, key) = (text(headers, METHOD_HEADER), text(headers, KEY_ID_HEADER));
+    if method.is_some() && CUSTOMER_KEY_HEADERS.iter().any(|name| headers.contains_key(*name)) {
+        return Err(s3_error!(
+            InvalidArgument,
+            "Server Side Encryption with Customer provided key is incompatible with the encryption method specified"
+        ));
+    }
+    if key.is_some() && method.is_none_or(|method| method == AES256) {
+        return Err(s3_error!(
+            InvalidArgument,
+            "Server Side Encryption with AWS KMS managed key requires HTTP header x-amz-server-side-encryption : \
+                 aws:kms"
+        ));
+    }
+    match method {
+        None => Ok(customer_key(headers, &CUSTOMER_KEY_HEADERS)?.map(EncryptionMode::Customer)),
+        Some(AES256) => Ok(Some(EncryptionMode::Server)),
+        Some(KMS) => Ok(Some(EncryptionMode::Named(key.map(str::to_owned)))),
+        Some(KMS_TWICE) => Err(s3_error!(NotImplemented, "{KMS_TWICE} is not implemented.")),
+        Some(_) => Err(s3_error!(InvalidArgument, "The encryption method specified is not supported")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::{HeaderName, HeaderValue};
+
+    use cairn_state_machine::rows::encryption::KeyHolder;
+
+    use super::*;
+
+    const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
+    const MD5: &str = "tP/LI3N87DFaSk0aoqYgzg==";
+
+    fn headers(sent: &[(&'static str, &'static str)]) -> HeaderMap {
+        let named = |(name, value): &(&'static str, &'static str)| {
+            (HeaderName::from_static(name), HeaderValue::from_static(value))
+        };
+        sent.iter().map(named).collect()
+    }
+
+    fn code<T>(result: S3Result<T>) -> Option<String> {
+        result.err().map(|error| error.code().as_str().to_owned())
+    }
+
+    #[test]
+    fn a_customers_key_comes_with_its_algorithm_and_its_md5() {
+        for names in [CUSTOMER_KEY_HEADERS, COPY_SOURCE_KEY_HEADERS] {
+            let [algorithm, key, md5] = names;
+            let sent = [(algorithm, AES256), (key, KEY), (md5, MD5)];
+            assert_eq!(customer_key(&headers(&sent), &names).unwrap().unwrap().md5, MD5);
+            assert!(customer_key(&headers(&[]), &names).unwrap().is_none());
+            for (sent, expected) in [
+                (&sent[1..], "InvalidArgument"),
+                (&sent[..1], "InvalidArgument"),
+                (&sent[..2], "InvalidArgument"),
+                (&[(algorithm, "aes256"), sent[1], sent[2]], "InvalidEncryptionAlgorithmError"),
+                (&[sent[0], (key, "AAECAw=="), sent[2]], "InvalidArgument"),
+                (&[sent[0], (key, "no BASE64"), sent[2]], "InvalidArgument"),
+                (&[sent[0], sent[1], (md5, "1B2M2Y8AsgTpgAmY7PhCfg==")], "InvalidArgument"),
+            ] {
+                let refused = customer_key(&headers(sent), &names);
+                assert_eq!(code(refused).as_deref(), Some(expected), "{sent:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_upload_hears_the_same_again_or_nothing() {
+        let kept = |holder| Encryption { holder, master: Some("mine".into()), sealed: vec![1].into() };
+        let (server, named) = (kept(KeyHolder::Server), kept(KeyHolder::Named));
+        for (sent, kept, same) in [
+            (&[][..], Some(&server), true),
+            (&[(METHOD_HEADER, AES256)], Some(&server), true),
+            (&[(METHOD_HEADER, AES256)], None, false),
+            (&[(METHOD_HEADER, KMS)], Some(&server), false),
+            (&[(METHOD_HEADER, KMS)], Some(&named), true),
+            (&[(METHOD_HEADER, KMS), (KEY_ID_HEADER, "alias/mine")], Some(&named), true),
+            (&[(METHOD_HEADER, KMS), (KEY_ID_HEADER, "other")], Some(&named), false),
+        ] {
+            assert_eq!(validate_repeated(&headers(sent), kept).is_ok(), same, "{sent:?} {kept:?}");
+        }
+    }
+
+    #[test]
+    fn requests_ask_for_one_way_or_none() {
+        let [algorithm, key, md5] = CUSTOMER_KEY_HEADERS;
+        let wish = |sent: &[(&'static str, &'static str)]| encryption_mode(&headers(sent));
+        assert!(wish(&[]).unwrap().is_none());
+        assert!(matches!(wish(&[(METHOD_HEADER, AES256)]), Ok(Some(EncryptionMode::Server))));
+        assert!(matches!(wish(&[(METHOD_HEADER, KMS)]), Ok(Some(EncryptionMode::Named(None)))));
+        let named = wish(&[(METHOD_HEADER, KMS), (KEY_ID_HEADER, "mine")]);
+        assert!(matches!(named, Ok(Some(EncryptionMode::Named(Some(name)))) if name == "mine"));
+        assert!(matches!(wish(&[(algorithm, AES256), (key, KEY), (md5, MD5)]), Ok(Some(EncryptionMode::Customer(_)))));
+        for (sent, expected) in [
+            (&[(METHOD_HEADER, "aes256")][..], "InvalidArgument"),
+            (&[(METHOD_HEADER, KMS_TWICE)], "NotImplemented"),
+            (&[(KEY_ID_HEADER, "mine")], "InvalidArgument"),
+            (&[(METHOD_HEADER, AES256), (KEY_ID_HEADER, "mine")], "InvalidArgument"),
+            (&[(METHOD_HEADER, AES256), (algorithm, AES256), (key, KEY), (md5, MD5)], "InvalidArgument"),
+        ] {
+            assert_eq!(code(wish(sent)).as_deref(), Some(expected), "{sent:?}");
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! Features for browsers, which need no signature: CORS and static websites.
+
+pub mod cors;
+pub mod website;
+
+use cairn_metadata::Client;
+use s3s::service::S3Service;
+
+use crate::http::host::Hosts;
+
+/// What CORS and websites need from the gateway.
+#[derive(Debug)]
+pub struct WebContext {
+    /// Reads CORS rules and website configurations, which are public.
+    pub client: Client,
+    /// Finds the bucket that a host name refers to.
+    pub hosts: Hosts,
+    /// Serves the pages of a website, as anonymous requests.
+    pub s3: S3Service,
+}

@@ -1,0 +1,268 @@
+//! Multi-buffer MD5: hashes one stream, or several streams in the lanes of a vector register.
+//!
+//! Each step of MD5 depends on the previous one, so a single stream leaves most of a core idle. Four streams take little longer than
+//! one, and so do eight with AVX2, which is detected at run time.
+//!
+//! This crate is fully optimized in every profile. Its public functions must be neither generic nor `#[inline]`, or they would be
+//! compiled at the caller's optimization level.
+
+#[cfg(target_arch = "x86_64")]
+mod avx2;
+mod compress;
+
+use bytes::Bytes;
+
+use self::compress::{Lanes, compress_eight_lanes, compress_lanes};
+
+/// As many streams go in step on every machine.
+const LANES: usize = 4;
+
+/// As many go in step at most.
+const LANES_MAX: usize = 8;
+
+/// The size of an MD5 block.
+pub const BLOCK_BYTES: usize = 64;
+
+/// A block of a stream.
+pub type Block = [u8; BLOCK_BYTES];
+
+/// As many streams go in step here.
+pub fn lanes() -> usize {
+    #[cfg(target_arch = "x86_64")]
+    if std::arch::is_x86_feature_detected!("avx2") {
+        return LANES_MAX;
+    }
+    LANES
+}
+
+/// What MD5 begins with.
+const BEGIN: [u32; 4] = [0x6745_2301, 0xEFCD_AB89, 0x98BA_DCFE, 0x1032_5476];
+
+/// The MD5 of what came so far.
+#[derive(Debug, Clone)]
+pub struct Md5 {
+    state: [u32; 4],
+    length: u64,
+    /// What does not fill a block yet: the first bytes of this, as many as the length says.
+    begun: Block,
+}
+
+impl Default for Md5 {
+    fn default() -> Self {
+        Self { state: BEGIN, length: 0, begun: [0; BLOCK_BYTES] }
+    }
+}
+
+impl Md5 {
+    /// A stream that panics on its next block, because its length overflows. For tests of panic handling.
+    #[doc(hidden)]
+    pub fn overflowing() -> Self {
+        Self { length: u64::MAX - 63, ..Self::default() }
+    }
+
+    /// The next bytes.
+    pub fn update(&mut self, bytes: &[u8]) {
+        let (blocks, rest) = self.align(bytes).as_chunks();
+        compress(&mut self.state, blocks);
+        self.length += (blocks.len() * BLOCK_BYTES) as u64;
+        self.begin(rest);
+    }
+
+    /// The end.
+    pub fn finish(mut self) -> [u8; 16] {
+        let (bits, begun) = (self.length.wrapping_mul(8), self.begun_bytes());
+        // A one bit, zeros up to eight bytes before a block's end, and there the length.
+        let mut tail = [0; 2 * BLOCK_BYTES];
+        tail[..begun].copy_from_slice(&self.begun[..begun]);
+        tail[begun] = 0x80;
+        let end = if begun < BLOCK_BYTES - 8 { BLOCK_BYTES } else { 2 * BLOCK_BYTES };
+        tail[end - 8..end].copy_from_slice(&bits.to_le_bytes());
+        compress(&mut self.state, tail[..end].as_chunks().0);
+        let mut digest = [0; 16];
+        for (bytes, word) in digest.as_chunks_mut().0.iter_mut().zip(self.state) {
+            *bytes = word.to_le_bytes();
+        }
+        digest
+    }
+
+    fn begun_bytes(&self) -> usize {
+        (self.length % BLOCK_BYTES as u64) as usize
+    }
+
+    /// Fills up the block that has begun; what is left of the bytes begins with a block of its own, unless nothing is left.
+    pub fn align<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
+        let begun = self.begun_bytes();
+        if begun == 0 {
+            return bytes;
+        }
+        let (now, rest) = bytes.split_at(bytes.len().min(BLOCK_BYTES - begun));
+        self.begun[begun..begun + now.len()].copy_from_slice(now);
+        self.length += now.len() as u64;
+        if self.begun_bytes() == 0 {
+            compress(&mut self.state, &[self.begun]);
+        }
+        rest
+    }
+
+    /// Keeps what does not fill a block.
+    fn begin(&mut self, rest: &[u8]) {
+        if rest.is_empty() {
+            return;
+        }
+        assert!(self.begun_bytes() == 0 && rest.len() < BLOCK_BYTES, "whole blocks were taken before");
+        self.begun[..rest.len()].copy_from_slice(rest);
+        self.length += rest.len() as u64;
+    }
+}
+
+/// Takes one stream through blocks.
+fn compress(state: &mut [u32; 4], blocks: &[Block]) {
+    *state = compress_lanes(state.map(|word| Lanes([word])), [blocks]).map(|Lanes([word])| word);
+}
+
+/// The MD5 of each of several bodies, as many in step as there are lanes.
+pub fn digest_all(bodies: &[Bytes]) -> Vec<[u8; 16]> {
+    bodies.chunks(lanes()).flat_map(of_few).collect()
+}
+
+/// The same of no more than there are lanes. All are at the same block until the shortest of them ends.
+fn of_few(bodies: &[Bytes]) -> Vec<[u8; 16]> {
+    let mut streams = vec![Md5::default(); bodies.len()];
+    let mut at = 0;
+    while let Some(end) = bodies.iter().map(|body| body.len() / BLOCK_BYTES).filter(|end| *end > at).min() {
+        let mut left: Vec<(&mut Md5, &[Block])> = Vec::with_capacity(bodies.len());
+        for (stream, body) in streams.iter_mut().zip(bodies) {
+            if let Some(run) = body.as_chunks::<BLOCK_BYTES>().0.get(at..end) {
+                left.push((stream, run));
+            }
+        }
+        advance(&mut left);
+        at = end;
+    }
+    let tails = bodies.iter().map(|body| &body[body.len() - body.len() % BLOCK_BYTES..]);
+    let ended = streams.into_iter().zip(tails).map(|(mut stream, tail)| {
+        stream.update(tail);
+        stream.finish()
+    });
+    ended.collect()
+}
+
+/// Takes streams further in step: each by its own blocks, all by as many. None of them may have begun a block.
+pub fn advance(streams: &mut [(&mut Md5, &[Block])]) {
+    match streams {
+        [] => {}
+        [(alone, run)] => {
+            assert_eq!(alone.begun_bytes(), 0, "streams in step are aligned to blocks");
+            compress(&mut alone.state, run);
+            alone.length += (run.len() * BLOCK_BYTES) as u64;
+        }
+        // A lane that nobody needs costs nothing beside one more that is needed.
+        _ if lanes() == LANES_MAX => advance_in::<LANES_MAX>(streams, compress_eight_lanes),
+        _ => advance_in::<LANES>(streams, compress_lanes),
+    }
+}
+
+/// What takes states through blocks.
+type Steps<const L: usize> = fn([Lanes<L>; 4], [&[Block]; L]) -> [Lanes<L>; 4];
+
+fn advance_in<const L: usize>(streams: &mut [(&mut Md5, &[Block])], steps: Steps<L>) {
+    let first = streams[0].1;
+    assert!(streams.len() <= L, "a lane for each stream");
+    assert!(streams.iter().all(|(_, run)| run.len() == first.len()), "streams in step take as many blocks");
+    assert!(streams.iter().all(|(stream, _)| stream.begun_bytes() == 0), "streams in step are aligned to blocks");
+    let (mut states, mut runs) = ([[0; L]; 4], [first; L]);
+    for (lane, (stream, run)) in streams.iter().enumerate() {
+        runs[lane] = run;
+        for (states, word) in states.iter_mut().zip(stream.state) {
+            states[lane] = word;
+        }
+    }
+    let states = steps(states.map(Lanes), runs);
+    for (lane, (stream, run)) in streams.iter_mut().enumerate() {
+        stream.state = states.map(|word| word.0[lane]);
+        stream.length += (run.len() * BLOCK_BYTES) as u64;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use md5::Digest;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn reference(bytes: &[u8]) -> [u8; 16] {
+        md5::Md5::digest(bytes).into()
+    }
+
+    #[test]
+    fn every_length_around_a_block_is_hashed_as_others_do() {
+        let bytes: Vec<u8> = (0..300u16).map(|at| (at * 7) as u8).collect();
+        for length in 0..bytes.len() {
+            let mut md5 = Md5::default();
+            md5.update(&bytes[..length]);
+            assert_eq!(md5.finish(), reference(&bytes[..length]), "{length}");
+        }
+    }
+
+    #[test]
+    fn streams_take_the_same_steps_in_any_number_on_any_machine() {
+        let runs: [Vec<Block>; LANES_MAX] = std::array::from_fn(|lane| {
+            (0..5).map(|at| std::array::from_fn(|byte| (lane * 31 + at * 7 + byte) as u8)).collect()
+        });
+        let runs = runs.each_ref().map(|run| &run[..]);
+        let alone = runs.map(|run| compress_lanes(BEGIN.map(|word| Lanes([word])), [run]).map(|Lanes([word])| word));
+        let of = |lane: usize| -> [u32; 4] { alone[lane] };
+        let eight = BEGIN.map(|word| Lanes([word; LANES_MAX]));
+        for words in [compress_eight_lanes(eight, runs), compress_lanes(eight, runs)] {
+            (0..LANES_MAX).for_each(|lane| assert_eq!(words.map(|word| word.0[lane]), of(lane)));
+        }
+        let four = compress_lanes(BEGIN.map(|word| Lanes([word; LANES])), *runs.first_chunk().expect("there are more"));
+        (0..LANES).for_each(|lane| assert_eq!(four.map(|word| word.0[lane]), of(lane)));
+        let mut state = BEGIN;
+        compress(&mut state, runs[3]);
+        assert_eq!(state, of(3));
+    }
+
+    proptest! {
+        #[test]
+        fn any_cut_gives_the_same_digest(bytes in prop::collection::vec(any::<u8>(), 0..2000), cuts in prop::collection::vec(0usize..300, 0..20)) {
+            let (mut md5, mut rest) = (Md5::default(), &bytes[..]);
+            for cut in cuts {
+                let (now, later) = rest.split_at(cut.min(rest.len()));
+                md5.update(now);
+                rest = later;
+            }
+            md5.update(rest);
+            prop_assert_eq!(md5.finish(), reference(&bytes));
+        }
+
+        #[test]
+        fn bodies_of_any_lengths_are_hashed_in_step(lengths in prop::collection::vec(0usize..400, 0..20)) {
+            let body = |length: &usize| (0..*length).map(|at| (at * 7 + length) as u8).collect::<Bytes>();
+            let bodies: Vec<Bytes> = lengths.iter().map(body).collect();
+            let expected: Vec<[u8; 16]> = bodies.iter().map(|body| reference(body)).collect();
+            prop_assert_eq!(digest_all(&bodies), expected);
+        }
+
+        #[test]
+        fn streams_in_step_do_not_touch_one_another(
+            seeds in prop::collection::vec(any::<u8>(), 1..=LANES_MAX), first in 0usize..4, second in 0usize..9,
+        ) {
+            let length = (first + second) * BLOCK_BYTES;
+            let bytes_of = |seed: u8| (0..length).map(|at| seed.wrapping_mul(31) ^ (at * 13) as u8).collect::<Vec<_>>();
+            let bytes: Vec<_> = seeds.iter().map(|seed| bytes_of(*seed)).collect();
+            let mut streams = vec![Md5::default(); seeds.len()];
+            for (stream, bytes) in streams.iter_mut().zip(&bytes) {
+                stream.update(&bytes[..first * BLOCK_BYTES]);
+            }
+            let blocks = bytes.iter().map(|bytes| bytes[first * BLOCK_BYTES..].as_chunks().0);
+            advance(&mut streams.iter_mut().zip(blocks).collect::<Vec<_>>());
+            for ((mut stream, bytes), seed) in streams.into_iter().zip(bytes).zip(seeds) {
+                let tail = vec![seed; usize::from(seed)];
+                stream.update(&tail);
+                prop_assert_eq!(stream.finish(), reference(&[bytes, tail].concat()));
+            }
+        }
+    }
+}
