@@ -4,6 +4,7 @@
 //! timeouts and reclaims memory, so that requests need no timers. See `docs/operations/limits.md`.
 
 mod connection;
+mod linger;
 mod metered;
 
 use std::convert::Infallible;
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 use cairn_core::admission::{Slot, Slots};
 use futures::future::{AbortHandle, Abortable, BoxFuture};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode, Version};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -23,6 +24,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use self::connection::{Connection, StreamExecutor};
+use self::linger::{LingeringStream, UnreadBody};
 use self::metered::Metered;
 use crate::access::Peer;
 use crate::budget::Budgets;
@@ -175,10 +177,16 @@ impl Server {
         watcher: Watcher,
     ) {
         let (server, seat) = (Arc::clone(&self), self.turns.seat());
-        let answer = service_fn(move |request| {
+        let unread_body = UnreadBody::default();
+        let stream = LingeringStream::new(stream, unread_body.clone());
+        let answer = service_fn(move |request: Request<Incoming>| {
+            // HTTP/2 resets only the stream of a rejected request.
+            let has_body = request.version() != Version::HTTP_2 && !request.body().is_end_stream();
+            let unread_body = unread_body.clone();
             let (server, connection, turn) = (Arc::clone(&server), connection.clone(), seat.turn());
             async move {
                 let response = server.respond(request, peer, &connection).await;
+                unread_body.set(has_body && !response.status().is_success());
                 turn.await;
                 Ok::<_, Infallible>(response)
             }

@@ -223,7 +223,10 @@ impl Applied {
         let had_garbage = inner.pressure.garbage_since.is_some();
         inner.pressure.take(&step);
         if inner.low_space {
-            inner.pressure.take_while_low(&step);
+            inner.pressure.limit_log();
+        }
+        if inner.low_space || self.short_of_room.load(Ordering::Relaxed) {
+            inner.pressure.count_tombstones_as_garbage(&step);
         }
         if (!was_due && self.policy.is_due(&inner.pressure)) || (!had_garbage && inner.pressure.garbage_since.is_some())
         {
@@ -273,6 +276,8 @@ impl Applied {
     /// Whether drives are short of room, so that garbage is to be collected as soon as can be.
     pub(crate) fn be_short_of_room(&self, short: bool) {
         if self.short_of_room.swap(short, Ordering::Relaxed) != short {
+            // The flush also starts a compaction, which drops the tombstones that exist already.
+            self.inner().pressure.urgent |= short;
             self.cut_wanted.notify_one();
         }
     }
@@ -346,9 +351,13 @@ impl Pressure {
         self.urgent
     }
 
-    /// While space is low the log must stay short, and a removed row counts as garbage, because a merge frees its space.
-    fn take_while_low(&mut self, step: &Step<'_>) {
+    /// While space is low, the log must stay short enough to fit into the reserve.
+    fn limit_log(&mut self) {
         self.urgent |= self.log_bytes + self.entries * APPEND_OVERHEAD_BYTES >= LOW_SPACE_LOG_BYTES;
+    }
+
+    /// A deleted row frees its space, and its share of the reserve, only after a flush and a compaction.
+    fn count_tombstones_as_garbage(&mut self, step: &Step<'_>) {
         if self.garbage_since.is_none() && step.effects.iter().any(|(_, value)| value.is_none()) {
             self.garbage_since = Some(Instant::now());
         }

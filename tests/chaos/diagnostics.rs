@@ -233,8 +233,7 @@ async fn status_does_not_call_a_store_with_objects_empty() {
 #[test]
 fn the_documented_curl_command_works() {
     if Command::new("curl").arg("--version").output().is_err() {
-        eprintln!("SKIPPED: curl is not installed");
-        return;
+        return cairn_harness::skip("it needs curl; install it with your package manager");
     }
     let home = tempfile::tempdir().unwrap();
     let (server, _) = six_mounts(&home);

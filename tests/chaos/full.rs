@@ -16,9 +16,8 @@ use crate::{CAIRN, long};
 
 const DISK_BYTES: u64 = 320 << 20;
 
-/// What is left of each disk when a test starts to fill it: the headroom for metadata, and some 65 MiB for data. About 20 MiB of
-/// that stay in the metadata reserve after the deletes, until a later compaction drops the tombstones.
-const FREE_BYTES: u64 = 112 << 20;
+/// What is left of each disk when a test starts to fill it: the headroom for metadata, and some 33 MiB for data.
+const FREE_BYTES: u64 = 80 << 20;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 
@@ -97,18 +96,6 @@ fn assert_refused(what: &str, answer: &Answer) {
     assert!(*status == 507 && text.contains("InsufficientCapacity") && text.contains("full"), "{what}: {answer:?}");
 }
 
-/// Sends a request until its response is received. The server refuses an upload without reading its body and closes the
-/// connection, so a client that is still sending may get a write error first. Real clients avoid that with `Expect: 100-continue`.
-async fn send(s3: &S3, method: &str, path: &str, query: &str, headers: &[(&str, &str)], body: Bytes) -> Answer {
-    let mut repeats = if body.len() >= SMALL { 100 } else { 0 };
-    loop {
-        match s3.request(method, path, query, headers, body.clone()).await {
-            Answer::Unknown(_) if repeats > 0 => repeats -= 1,
-            answer => return answer,
-        }
-    }
-}
-
 /// Writes objects of one size until every client is refused. Returns those that were acknowledged.
 async fn fill(s3: &S3, size: usize) -> Vec<(usize, usize)> {
     let clients = if size == LARGE { 2 } else { 32 };
@@ -117,7 +104,7 @@ async fn fill(s3: &S3, size: usize) -> Vec<(usize, usize)> {
         let mut written = Vec::new();
         for number in (first..1_000_000).step_by(clients) {
             let path = format!("/{BUCKET}/{}", key(size, number));
-            match send(s3, "PUT", &path, "", &[("content-disposition", &padding)], body(size, number)).await {
+            match s3.request("PUT", &path, "", &[("content-disposition", &padding)], body(size, number)).await {
                 answer if answer.happened() => written.push((size, number)),
                 refused => {
                     assert_refused("an object", &refused);
@@ -152,10 +139,10 @@ async fn assert_all_additions_are_refused(s3: &S3, existing: &str) {
     ];
     let began = Instant::now();
     for (method, path, query, body) in objects.into_iter().chain(others) {
-        let mut answer = send(s3, method, path, query, &[], body.clone()).await;
+        let mut answer = s3.request(method, path, query, &[], body.clone()).await;
         while (answer.happened() || answer.status() == Some(409)) && began.elapsed() < TIMEOUT {
             tokio::time::sleep(Duration::from_millis(250)).await;
-            answer = send(s3, method, path, query, &[], body.clone()).await;
+            answer = s3.request(method, path, query, &[], body.clone()).await;
         }
         assert_refused(&format!("{method} {path}?{query}"), &answer);
     }
@@ -211,11 +198,7 @@ async fn fill_and_recover(deployment: &mut Deployment, disks: &[PathBuf], order:
 
     // The filler returns only what the deletes have freed.
     drop(filler);
-    // A single drive may stay below the 16 MiB threshold: these disks are tiny, and a log segment and the reserve for
-    // tombstones that are not yet compacted can take most of their space for data.
-    let admits =
-        |status: &serde_json::Value| status["capacity"]["data_refused"] == false && !refuses_everything(status);
-    deployment.wait_for("space again", admits).await;
+    deployment.wait_for("space again", |status| status["capacity"]["state"] != "full").await;
     let s3 = deployment.s3();
     let again = order.map(|size| (size, 1_000_000));
     for (size, number) in again {
@@ -230,7 +213,7 @@ async fn fill_and_recover(deployment: &mut Deployment, disks: &[PathBuf], order:
 async fn put_when_admitted(s3: &S3, size: usize, number: usize) {
     let began = Instant::now();
     loop {
-        let answer = send(s3, "PUT", &format!("/{BUCKET}/{}", key(size, number)), "", &[], body(size, number)).await;
+        let answer = s3.request("PUT", &format!("/{BUCKET}/{}", key(size, number)), "", &[], body(size, number)).await;
         if answer.happened() {
             return;
         }

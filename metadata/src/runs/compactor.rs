@@ -64,7 +64,7 @@ impl Compactor {
         let _compacting = compacting.lock().await;
         let began = Instant::now();
         let limit = self.backoff.limit(began);
-        let reclaims = store.applied.is_low_on_space();
+        let reclaims = store.applied.is_short_of_room();
         let policy = MergePolicy { input_bytes_max: limit.unwrap_or(u64::MAX), reclaims, ..MergePolicy::default() };
         let plan = store.rows.plan_merge(&policy);
         if let Some(plan) = &plan {

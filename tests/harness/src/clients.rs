@@ -22,7 +22,7 @@ impl Clients {
         CLIENTS
             .get_or_init(|| {
                 if std::env::var_os("CAIRN_NO_CLIENTS").is_some_and(|value| value == "1") {
-                    eprintln!("SKIPPED: real clients, because CAIRN_NO_CLIENTS=1");
+                    crate::skip("CAIRN_NO_CLIENTS=1 excludes the tests with aws-cli and boto3");
                     return None;
                 }
                 Some(Self::install(&target.join("clients")).unwrap_or_else(|what| {

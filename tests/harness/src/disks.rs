@@ -29,8 +29,7 @@ pub fn in_mount_namespace(name: &str, test: impl FnOnce(&Path)) {
     let as_root = std::env::var_os(FILESYSTEM).is_some();
     let flags: &[&str] = if as_root { &["--mount"] } else { &["--user", "--map-root-user", "--mount"] };
     if !Command::new("unshare").args(flags).arg("true").status().is_ok_and(|status| status.success()) {
-        eprintln!("SKIPPED {name}: this machine does not allow mount namespaces");
-        return;
+        return crate::skip("it needs `unshare` (util-linux) and permission to create user namespaces");
     }
     let home = tempfile::tempdir().expect("a temporary directory can be created");
     let mut command = Command::new("unshare");

@@ -21,6 +21,7 @@ pub mod s3;
 pub mod seed;
 pub mod server;
 pub mod site;
+mod skip;
 
 pub use cluster::Cluster;
 pub use history::History;
@@ -28,3 +29,4 @@ pub use s3::{Answer, S3};
 pub use seed::Seed;
 pub use server::Server;
 pub use site::Site;
+pub use skip::skip;

@@ -62,3 +62,14 @@ async fn http2_streams_are_bounded_across_connections() {
     until("the excess streams are ended", || excess() >= 2 * LIMIT as u64 - 1).await;
     well_behaved(&server.http, "honest").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn early_rejection_reaches_a_client_that_sends_its_whole_body_first() {
+    let server = start(small_budget()).await;
+    // Larger than the socket buffers, so the write completes only if the server discards the body.
+    let body = vec![0; 32 << 20];
+    let head = hostile::head(server.http.ask("PUT", "/honest/k").anonymous(), body.len());
+    let mut stream = hostile::send(&server, 0, &head).await;
+    within("the body is sent", stream.write_all(&body)).await.unwrap();
+    assert!(hostile::read_until_closed(&mut stream).await.starts_with(b"HTTP/1.1 403"));
+}

@@ -83,7 +83,9 @@ async fn hold<T>(_held: T) {
 async fn a_well_behaved_client_sees_no_error_among_thousands_of_hostile_connections() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     if maximum.is_some_and(|maximum| maximum < DESCRIPTORS) {
-        eprintln!("SKIPPED: this test needs a hard limit of at least {DESCRIPTORS} open files");
+        let reason = format!("the siege test needs a hard limit of at least {DESCRIPTORS} open files (ulimit -Hn)");
+        assert!(std::env::var_os("CAIRN_NO_SKIP").is_none(), "{reason}");
+        std::io::Write::write_all(&mut std::io::stderr(), format!("SKIPPED: {reason}\n").as_bytes()).unwrap();
         return;
     }
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
