@@ -4,6 +4,7 @@
 //! enforces all timeouts and reclaims memory, so that requests need no timers. See `docs/operations/limits.md`.
 
 mod connection;
+mod linger;
 mod metered;
 
 use std::convert::Infallible;
@@ -14,7 +15,7 @@ use cairn_core::admission::{Slot, Slots};
 use cairn_objects::throttle::Throttle;
 use cairn_objects::transfer::{StreamOccupant, Transfer};
 use futures::future::{AbortHandle, Abortable, BoxFuture};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode, Version};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -25,6 +26,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use self::connection::{Connection, StreamExecutor};
+use self::linger::{LingeringStream, UnreadBody};
 use self::metered::Metered;
 use crate::http::budgets::Budgets;
 use crate::http::metrics::{RequestMetrics, Resource};
@@ -184,10 +186,16 @@ impl Server {
         watcher: Watcher,
     ) {
         let (server, seat) = (Arc::clone(&self), self.turns.register());
-        let answer = service_fn(move |request| {
+        let unread_body = UnreadBody::default();
+        let stream = LingeringStream::new(stream, unread_body.clone());
+        let answer = service_fn(move |request: Request<Incoming>| {
+            // HTTP/2 resets only the stream of a rejected request.
+            let has_body = request.version() != Version::HTTP_2 && !request.body().is_end_stream();
+            let unread_body = unread_body.clone();
             let (server, connection, turn) = (Arc::clone(&server), connection.clone(), seat.yield_point());
             async move {
                 let response = server.respond(request, peer, &connection).await;
+                unread_body.set(has_body && !response.status().is_success());
                 turn.await;
                 Ok::<_, Infallible>(response)
             }
