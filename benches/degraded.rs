@@ -10,12 +10,12 @@ use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn::ask::trust;
+use cairn::client::trust;
 use cairn_core::Clock;
 use cairn_core::clock::SystemClock;
 use cairn_harness::measure::{on_six_drives, spread};
 use cairn_harness::server::Server;
-use cairn_loadgen::client::{Ask, S3Client};
+use cairn_loadgen::client::{S3Client, S3Request};
 use cairn_loadgen::endpoint::Endpoint;
 use cairn_loadgen::signature::Key;
 use cairn_loadgen::xml;
@@ -80,7 +80,10 @@ async fn reads(server: &Server) -> f64 {
     let clock: Arc<dyn Clock> = SystemClock::start();
     let client = || S3Client::new(&endpoint, (key.clone(), trust::nobody()), "us-east-1", clock.clone());
     let mut clients: Vec<S3Client> = (0..CLIENTS).map(|_| client()).collect();
-    let listed = clients[0].ask(Ask::of(Method::GET, "/kept", "list-type=2&max-keys=1000")).await.expect("a listing");
+    let listed = clients[0]
+        .send_buffered(S3Request::new(Method::GET, "/kept", "list-type=2&max-keys=1000"))
+        .await
+        .expect("a listing");
     let paths: Vec<String> = xml::texts(&listed, "Key").map(|key| format!("/kept/{key}")).collect();
     // The first round makes the connections, and is not counted.
     read_on(&mut clients, &paths).await;
@@ -89,22 +92,22 @@ async fn reads(server: &Server) -> f64 {
 
 /// Reads objects for a round, each client from another one on; how many MiB a second.
 async fn read_on(clients: &mut [S3Client], paths: &[String]) -> f64 {
-    let began = Instant::now();
+    let start = Instant::now();
     let readers = clients.iter_mut().enumerate().map(|(number, client)| async move {
         let (mut bytes, mut next) = (0, number * paths.len() / CLIENTS);
-        while began.elapsed() < ROUND {
+        while start.elapsed() < ROUND {
             bytes += read(client, &paths[next % paths.len()]).await;
             next += 1;
         }
         bytes
     });
     let bytes: usize = join_all(readers).await.into_iter().sum();
-    bytes as f64 / MIB / began.elapsed().as_secs_f64()
+    bytes as f64 / MIB / start.elapsed().as_secs_f64()
 }
 
 async fn read(client: &mut S3Client, path: &str) -> usize {
     let (mut body, mut bytes) =
-        (client.send(Ask::of(Method::GET, path, "")).await.expect("it is there").into_body(), 0);
+        (client.send(S3Request::new(Method::GET, path, "")).await.expect("it is there").into_body(), 0);
     while let Some(frame) = body.frame().await {
         bytes += frame.expect("it comes whole").data_ref().map_or(0, |data| data.len());
     }

@@ -5,11 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn::ask::signature::{self, Request};
-use cairn::assembly::root_key::RootKeySources;
-use cairn::assembly::{Assembly, Parts};
-use cairn::dev::directories;
-use cairn::node::cluster_file::ClusterFile;
+use cairn::client::signature::{self, Request};
 use cairn_core::Clock;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
@@ -17,6 +13,10 @@ use cairn_gateway::GatewayConfig;
 use cairn_journal::Shell;
 use cairn_journal::files::real::RealFiles;
 use cairn_lsm::SledOverlays;
+use cairn_node::config::cluster_file::ClusterFile;
+use cairn_node::drives::dev_layout;
+use cairn_node::runtime::root_key::RootKeySources;
+use cairn_node::runtime::{Assembly, Parts};
 use cairn_repair::RepairConfig;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use http_body_util::{BodyExt, Full};
@@ -26,7 +26,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 async fn start(dir: &Path) -> Assembly {
     let files = Arc::new(RealFiles);
-    let plan = directories::plan(&*files, dir, None).expect("an empty directory");
+    let plan = dev_layout::plan(&*files, dir, None).expect("an empty directory");
     let parts = Parts {
         files,
         overlays: Arc::new(SledOverlays::discard_and_open(dir.join("overlay")).expect("sled opens")),
@@ -34,7 +34,7 @@ async fn start(dir: &Path) -> Assembly {
         clock: SystemClock::start(),
         entropy: SystemEntropy::shared(),
         shell: Shell::Thread,
-        history: cairn::history::History::default(),
+        history: cairn_node::config::log_retention::History::default(),
     };
     let cluster = ClusterFile::draw(&SystemEntropy);
     Assembly::start(

@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn::ties::raft_calls::{RaftCalls, RaftPeers};
 use cairn_cluster::network::tcp::TcpNetwork;
 use cairn_cluster::{ConnectionKey, Listener, ListenerOptions, Pool, ServiceId, Services};
 use cairn_core::clock::SystemClock;
@@ -25,6 +24,7 @@ use cairn_core::{BucketId, ClusterId, DriveId, ExtentId, NodeId};
 use cairn_journal::files::real::RealFiles;
 use cairn_lsm::{MemoryOverlays, RowsOptions};
 use cairn_metadata::{Client, MetadataNode, NodeConfig, Standing, StartError};
+use cairn_node::peers::raft_transport::{RaftCalls, RaftPeers};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, Shell, VoterId};
 use cairn_state_machine::operation::{NewDrive, NewExtent, NewPlace};
 use cairn_state_machine::rows::session::SessionKind;

@@ -18,8 +18,8 @@ use std::path::PathBuf;
 use cairn_core::DriveId;
 use clap::{Args, Parser, Subcommand};
 
-use crate::history::History;
-use crate::tls::TlsArgs;
+use cairn_node::config::log_retention::History;
+use cairn_node::config::tls::TlsArgs;
 
 pub use bench::BenchArgs;
 pub use drain::DrainArgs;

@@ -1,7 +1,5 @@
 //! `cairn dev`: one process, all roles, directories as drives; or, with `--processes`, a cluster on this machine.
 
-pub mod directories;
-mod forgetful;
 pub mod processes;
 
 use std::path::{Path, PathBuf};
@@ -17,16 +15,16 @@ use cairn_lsm::MemoryOverlays;
 use cairn_repair::RepairConfig;
 use cairn_state_machine::rows::lifecycle::Day;
 
-use crate::again::Ended;
-use crate::alone::{self, Ending, Place};
-use crate::assembly::root_key::RootKeySources;
-use crate::assembly::{Assembly, Parts};
 use crate::cli::DevArgs;
-use crate::credentials::Credentials;
-use crate::key_files;
-use crate::master_keys;
-use crate::show;
-use crate::tls::TlsConfig;
+use crate::output::status;
+use cairn_node::config::credentials::Credentials;
+use cairn_node::config::key_files;
+use cairn_node::config::master_keys;
+use cairn_node::config::tls::TlsConfig;
+use cairn_node::runtime::restart::Ended;
+use cairn_node::runtime::root_key::RootKeySources;
+use cairn_node::runtime::standalone::{self, Ending, Place};
+use cairn_node::runtime::{Assembly, Parts};
 
 /// Below this a filesystem is too small to start on: each drive needs room for a segment of its journal, of the log, and
 /// for runs.
@@ -78,7 +76,7 @@ async fn one_process(args: DevArgs) -> anyhow::Result<()> {
     let files: Arc<dyn Files> = Arc::new(RealFiles);
     let demanded = Credentials::from_environment()?;
     // Everything that can be refused is refused before anything is made: first the directories, then the address.
-    let plan = directories::plan(&*files, &args.dir, args.drives)?;
+    let plan = cairn_node::drives::dev_layout::plan(&*files, &args.dir, args.drives)?;
     let mut place = Place::take(args.listen, args.metrics, &args.dir).await?;
     place.make_directory()?;
     let warnings = check_space(&*files, &args.dir, &plan)?;
@@ -105,14 +103,14 @@ async fn one_process(args: DevArgs) -> anyhow::Result<()> {
     let identities = plan.present.iter().map(|(_, identity)| *identity);
     let cluster = key_files::load_or_create_cluster_file(&args.dir, identities, &*parts.entropy)?;
     let root_key = RootKeySources { demanded, saved: Credentials::saved_in(&args.dir) };
-    let slow = alone::print_if_slow();
+    let slow = standalone::print_if_slow();
     let assembly = Assembly::start(parts, &args.dir, &plan, &cluster, root_key, repair, gateway).await?;
     drop(slow);
     if let Some(label) = &args.forgets {
-        forgetful::make(&assembly, label)?;
+        cairn_node::fault_injection::lost_writes::make(&assembly, label)?;
     }
     let drives = format!("directories below {}", args.dir.display());
-    match alone::serve(assembly, &mut place, &mut ending, &drives, &warnings).await? {
+    match standalone::serve(assembly, &mut place, &mut ending, &drives, &warnings).await? {
         Ended::Asked => Ok(()),
         // Another start would take fresh directories for lost ones: whoever watches decides about that.
         Ended::Failed(failed) => Err(failed.cause.into()),
@@ -133,7 +131,11 @@ fn repair_config(lifecycle_day: Day) -> RepairConfig {
     }
 }
 
-fn check_space(files: &dyn Files, dir: &Path, plan: &directories::Plan) -> Result<Vec<String>, DevError> {
+fn check_space(
+    files: &dyn Files,
+    dir: &Path,
+    plan: &cairn_node::drives::dev_layout::Plan,
+) -> Result<Vec<String>, DevError> {
     let drives = plan.of;
     let space = files.space(dir).map_err(|source| DevError::Directory { path: dir.to_owned(), source })?;
     let needed = |each: u64| each * u64::from(drives);
@@ -141,13 +143,13 @@ fn check_space(files: &dyn Files, dir: &Path, plan: &directories::Plan) -> Resul
     if !plan.formed && space.available_bytes < needed(SPACE_PER_DRIVE_MIN) {
         return Err(DevError::NoSpace {
             path: dir.to_owned(),
-            available: show::bytes(space.available_bytes),
+            available: status::bytes(space.available_bytes),
             drives,
-            needed: show::bytes(needed(SPACE_PER_DRIVE_MIN)),
+            needed: status::bytes(needed(SPACE_PER_DRIVE_MIN)),
         });
     }
     if space.available_bytes < needed(SPACE_PER_DRIVE_SMALL) {
-        return Ok(vec![format!("only {} left on {}", show::bytes(space.available_bytes), dir.display())]);
+        return Ok(vec![format!("only {} left on {}", status::bytes(space.available_bytes), dir.display())]);
     }
     Ok(Vec::new())
 }

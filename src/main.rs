@@ -10,21 +10,38 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use cairn::ask::{self, AskError, Target};
-use cairn::assembly::newcomers::TakenIn;
+use cairn::cli::help;
 use cairn::cli::{
     AdminArgs, BucketCommand, Cli, Command, DrainArgs, DriveCommand, LogCommand, NodeArgs, NodeCommand, PlaceArgs,
-    PlacementCommand, ProfileCommand, RaftChangeArgs, RaftCommand, ScrubCommand, SecretCommand, ZoneCommand, help,
+    PlacementCommand, ProfileCommand, RaftChangeArgs, RaftCommand, ScrubCommand, SecretCommand, ZoneCommand,
 };
-use cairn::node::making::Made;
-use cairn::raft::{self, Change, RaftStatus};
-use cairn::status::Status;
-use cairn::status::quorum::NoQuorumReport;
-use cairn::{
-    audit, bench, bucket, dev, doctor, drain, log, log_lines, node, on_site, placement, profile, rebalance, repair,
-    say, secret, server, show, unreadable, zone,
-};
+use cairn::client::{self, AskError, Target};
+use cairn::commands::audit;
+use cairn::commands::bench;
+use cairn::commands::bucket;
+use cairn::commands::doctor;
+use cairn::commands::drain;
+use cairn::commands::drive;
+use cairn::commands::log;
+use cairn::commands::node_setup::Made;
+use cairn::commands::placement;
+use cairn::commands::profile;
+use cairn::commands::rebalance;
+use cairn::commands::repair;
+use cairn::commands::secret;
+use cairn::commands::unreadable;
+use cairn::commands::zone;
+use cairn::commands::{self, bucket_limit, init, join, node, raft, server};
+use cairn::dev;
+use cairn::logging;
+use cairn::output;
+use cairn::output::status;
 use cairn_core::clock::SystemClock;
+use cairn_node::admin::raft::{Change, RaftStatus};
+use cairn_node::admin::status::Status;
+use cairn_node::admin::status::quorum::NoQuorumReport;
+use cairn_node::drives::replacement::TakenIn;
+use cairn_node::runtime::node_process::{self, NodeOptions};
 use clap::FromArgMatches as _;
 
 #[global_allocator]
@@ -51,15 +68,15 @@ fn main() -> ExitCode {
 fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Dev(args) => {
-            log_lines::start();
-            cairn::descriptors::raise_limit();
+            logging::start();
+            cairn_node::runtime::file_limit::raise_limit();
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
             runtime.block_on(dev::run(args))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Server(args) => {
-            log_lines::start();
-            cairn::descriptors::raise_limit();
+            logging::start();
+            cairn_node::runtime::file_limit::raise_limit();
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
             let result = runtime.block_on(server::run(args));
             // A disk that hangs may keep a thread for ever; nothing that it does now matters.
@@ -68,36 +85,36 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Init(args) => {
             let made = if args.recover {
-                node::recovery::run(&args)?
+                init::recover::run(&args)?
             } else if args.from_server.is_empty() {
-                node::forming::run(&args)?
+                init::run(&args)?
             } else {
-                server::founding::run(&args)?
+                init::from_server::run(&args)?
             };
             begin(&args.place, made)
         }
         Command::Join(args) => {
-            let made = asking()?.block_on(node::joining::run(&args))?;
+            let made = asking()?.block_on(join::run(&args))?;
             begin(&args.place, made)
         }
         Command::Node(NodeArgs { command: Some(NodeCommand::Show { node, server }), .. }) => {
-            let shown = node::command::pick(&status(&server)?, &node)?;
-            print(&server, &shown, node::command::one(&shown))?;
+            let shown = node::pick(&status(&server)?, &node)?;
+            print(&server, &shown, node::one(&shown))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Node(NodeArgs { command: Some(NodeCommand::CanStop(args)), .. }) => {
-            let verdict = asking()?.block_on(node::command::can_stop(&args))?;
-            print(&args.server, &verdict, node::command::verdict(&verdict))?;
+            let verdict = asking()?.block_on(node::can_stop(&args))?;
+            print(&args.server, &verdict, node::verdict(&verdict))?;
             Ok(if verdict.safe { ExitCode::SUCCESS } else { ExitCode::from(NOT_AS_IT_SHOULD_BE) })
         }
         Command::Node(NodeArgs { command: Some(NodeCommand::Remove(args)), .. }) => {
-            let removal = asking()?.block_on(node::command::remove(&args))?;
-            print(&args.server, &removal, node::command::removal(&removal))?;
+            let removal = asking()?.block_on(node::remove(&args))?;
+            print(&args.server, &removal, node::removal(&removal))?;
             Ok(if removal.removed { ExitCode::SUCCESS } else { ExitCode::from(NOT_AS_IT_SHOULD_BE) })
         }
         Command::Node(NodeArgs { command: Some(NodeCommand::Token(args)), .. }) => {
-            let token = node::joining::token(&args)?;
-            say::answer(args.json, &serde_json::json!({ "token": token }), format_args!("{token}\n"))?;
+            let token = join::token(&args)?;
+            output::answer(args.json, &serde_json::json!({ "token": token }), format_args!("{token}\n"))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Doctor(args) => {
@@ -106,30 +123,34 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             Ok(if report.sound { ExitCode::SUCCESS } else { ExitCode::from(NOT_AS_IT_SHOULD_BE) })
         }
         Command::Node(NodeArgs { command: Some(NodeCommand::Ls(args)), .. }) => match status(&args) {
-            Ok(Status { nodes, .. }) => print(&args, &nodes, show::nodes(&nodes)).map(|()| ExitCode::SUCCESS),
-            Err(error) => no_quorum(&args, error, |report| show::nodes(&report.nodes)),
+            Ok(Status { nodes, .. }) => print(&args, &nodes, status::nodes(&nodes)).map(|()| ExitCode::SUCCESS),
+            Err(error) => no_quorum(&args, error, |report| status::nodes(&report.nodes)),
         },
         Command::Node(NodeArgs { command: Some(NodeCommand::Drain(args)), .. }) => drain(&args, true),
         Command::Node(args) => {
-            log_lines::start();
-            cairn::descriptors::raise_limit();
+            logging::start();
+            cairn_node::runtime::file_limit::raise_limit();
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-            let result = runtime.block_on(node::run(args));
+            let NodeArgs { config, master_keys, form, clock_ahead, function, until_input_ends, .. } = args;
+            let config = config.ok_or_else(|| anyhow::anyhow!("a node needs its file: --config FILE"))?;
+            let options = NodeOptions { config, master_keys, form, clock_ahead, function, until_input_ends };
+            let result = runtime.block_on(node_process::run(options));
             runtime.shutdown_timeout(SHUTDOWN_PATIENCE);
             result.map(|()| ExitCode::SUCCESS)
         }
         Command::Env(args) => {
-            let variables = ask::env::variables(&args)?;
-            print(&args, &variables, ask::env::exports(&variables))?;
+            let variables = commands::env::variables(&args)?;
+            print(&args, &variables, commands::env::exports(&variables))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Status(args) => {
-            let tables = |report: &NoQuorumReport| show::nodes(&report.nodes) + "\n" + &show::drives(&report.drives);
+            let tables =
+                |report: &NoQuorumReport| status::nodes(&report.nodes) + "\n" + &status::drives(&report.drives);
             let status = match status(&args) {
                 Ok(status) => status,
                 Err(error) => return no_quorum(&args, error, tables),
             };
-            print(&args, &status, show::status(&status))?;
+            print(&args, &status, status::status(&status))?;
             Ok(if status.fully_redundant && !status.capacity.is_full() {
                 ExitCode::SUCCESS
             } else {
@@ -137,94 +158,94 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             })
         }
         Command::Zone(ZoneCommand::Ls(args)) => {
-            let zones = zone::command::look(&status(&args)?);
-            print(&args, &zones, zone::command::show(&zones))?;
+            let zones = zone::look(&status(&args)?);
+            print(&args, &zones, zone::show(&zones))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Zone(ZoneCommand::Set { node, zone, server }) => {
-            let node = asking()?.block_on(zone::command::set(&server, &node, &zone))?;
-            print(&server, &node, zone::command::done(&node))?;
+            let node = asking()?.block_on(zone::set(&server, &node, &zone))?;
+            print(&server, &node, zone::done(&node))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Secret(SecretCommand::Status(args)) => {
-            let secrets = asking()?.block_on(secret::command::status(&args))?;
-            print(&args, &secrets, secret::command::show(&secrets))?;
+            let secrets = asking()?.block_on(secret::status(&args))?;
+            print(&args, &secrets, secret::show(&secrets))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Secret(SecretCommand::Rotate(args)) => {
-            let secrets = asking()?.block_on(secret::command::rotate(&args))?;
-            print(&args.server, &secrets, secret::command::rotated(&secrets))?;
+            let secrets = asking()?.block_on(secret::rotate(&args))?;
+            print(&args.server, &secrets, secret::rotated(&secrets))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Secret(SecretCommand::Renew(args)) => {
-            let renewed = asking()?.block_on(node::renewing::run(&args))?;
-            say::answer(args.json, &renewed, &renewed)?;
+            let renewed = asking()?.block_on(secret::renew::run(&args))?;
+            output::answer(args.json, &renewed, &renewed)?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Drive(DriveCommand::Ls(args)) => match status(&args) {
             Ok(Status { drives, .. }) => {
-                print(&args, &drives, show::drives_in_detail(&drives)).map(|()| ExitCode::SUCCESS)
+                print(&args, &drives, status::drives_in_detail(&drives)).map(|()| ExitCode::SUCCESS)
             }
-            Err(error) => no_quorum(&args, error, |report| show::drives_in_detail(&report.drives)),
+            Err(error) => no_quorum(&args, error, |report| status::drives_in_detail(&report.drives)),
         },
         Command::Bucket(BucketCommand::Ls(args)) => {
-            let buckets = asking()?.block_on(bucket::command::list(&args, None))?;
-            print(&args, &buckets, bucket::command::show(&buckets))?;
+            let buckets = asking()?.block_on(bucket::list(&args, None))?;
+            print(&args, &buckets, bucket::show(&buckets))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Bucket(BucketCommand::Usage { bucket, server }) => {
-            let found = asking()?.block_on(bucket::command::list(&server, Some(&bucket)))?;
-            print(&server, &found[0], bucket::command::show(&found))?;
+            let found = asking()?.block_on(bucket::list(&server, Some(&bucket)))?;
+            print(&server, &found[0], bucket::show(&found))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Bucket(BucketCommand::Quota(args)) => {
-            let found = asking()?.block_on(bucket::command::quota(&args))?;
-            print(&args.server, &found, bucket::command::show(std::slice::from_ref(&found)))?;
+            let found = asking()?.block_on(bucket::quota(&args))?;
+            print(&args.server, &found, bucket::show(std::slice::from_ref(&found)))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Bucket(BucketCommand::Limit(args)) => {
-            asking()?.block_on(bucket::limit::run(&args))?;
+            asking()?.block_on(bucket_limit::run(&args))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Log(LogCommand::Tail(args)) => {
-            asking()?.block_on(log::tail::run(&args))?;
+            asking()?.block_on(log::run(&args))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Audit(args) => {
-            let report = asking()?.block_on(audit::command::run(&args))?;
-            print(&args.server, &report, audit::command::show(&report))?;
+            let report = asking()?.block_on(audit::run(&args))?;
+            print(&args.server, &report, audit::show(&report))?;
             Ok(if report.balanced { ExitCode::SUCCESS } else { ExitCode::from(NOT_AS_IT_SHOULD_BE) })
         }
         Command::Unreadable(args) => {
-            let found = asking()?.block_on(unreadable::command::run(&args, &mut std::io::stdout()))?;
+            let found = asking()?.block_on(unreadable::run(&args, &mut std::io::stdout()))?;
             Ok(if found == 0 { ExitCode::SUCCESS } else { ExitCode::from(NOT_AS_IT_SHOULD_BE) })
         }
         Command::Placement(PlacementCommand::Explain(args)) => {
-            let explanation = asking()?.block_on(placement::command::explain(&args))?;
-            print(&args.server, &explanation, placement::command::show(&explanation))?;
+            let explanation = asking()?.block_on(placement::explain(&args))?;
+            print(&args.server, &explanation, placement::show(&explanation))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Profile(command) => profile(command),
         Command::Scrub(ScrubCommand::Status(args)) => {
-            let answers = asking()?.block_on(on_site::command::scrubs(&args))?;
-            print(&args, &answers, on_site::command::show_scrubs(&answers))?;
+            let answers = asking()?.block_on(drive::scrubs(&args))?;
+            print(&args, &answers, drive::show_scrubs(&answers))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Scrub(ScrubCommand::Start { drive, bytes_per_second, server }) => {
-            let begun = on_site::command::scrub(&server, drive.as_deref(), bytes_per_second);
+            let begun = drive::scrub(&server, drive.as_deref(), bytes_per_second);
             let answers = asking()?.block_on(begun)?;
             let said = format!("{} drives read everything back: see `cairn scrub status`\n", answers.drives.len());
             print(&server, &answers, said)?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Drive(DriveCommand::Identify { drive, server }) => {
-            let found = asking()?.block_on(on_site::command::identify(&server, &drive))?;
-            print(&server, &found, on_site::command::show_disk(&found))?;
+            let found = asking()?.block_on(drive::identify(&server, &drive))?;
+            print(&server, &found, drive::show_disk(&found))?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Raft(RaftCommand::Status(args)) => match asking()?.block_on(raft::command::status(&args)) {
-            Ok(status) => print(&args, &status, raft::command::show(&status)).map(|()| ExitCode::SUCCESS),
-            Err(error) => no_quorum(&args, error, |report| raft::command::show(&report.raft)),
+        Command::Raft(RaftCommand::Status(args)) => match asking()?.block_on(raft::status(&args)) {
+            Ok(status) => print(&args, &status, raft::show(&status)).map(|()| ExitCode::SUCCESS),
+            Err(error) => no_quorum(&args, error, |report| raft::show(&report.raft)),
         },
         Command::Raft(RaftCommand::Add(args)) => raft(&args, Change::Add),
         Command::Raft(RaftCommand::Remove { fewer, args }) => {
@@ -236,7 +257,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Drive(DriveCommand::Replace { old, new, server }) => change_drives(&server, Some(&old), &new),
         Command::Drive(DriveCommand::Add { new, server }) => change_drives(&server, None, &new),
         Command::Repair(command) => {
-            asking()?.block_on(repair::command::run(&command))?;
+            asking()?.block_on(repair::run(&command))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Rebalance(command) => {
@@ -255,33 +276,33 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 /// Says what was made of this machine, and runs it where that is wished.
 fn begin(place: &PlaceArgs, made: Made) -> anyhow::Result<ExitCode> {
-    say::answer(place.json, &made, &made)?;
+    output::answer(place.json, &made, &made)?;
     if place.run { run(NodeArgs::of(made.config).into()) } else { Ok(ExitCode::SUCCESS) }
 }
 
 fn drain(args: &DrainArgs, node: bool) -> anyhow::Result<ExitCode> {
-    asking()?.block_on(drain::command::run(args, node))?;
+    asking()?.block_on(drain::run(args, node))?;
     Ok(ExitCode::SUCCESS)
 }
 
 fn profile(command: ProfileCommand) -> anyhow::Result<ExitCode> {
     let runtime = asking()?;
     let (found, server) = match command {
-        ProfileCommand::Ls(server) => (runtime.block_on(profile::command::list(&server))?, server),
+        ProfileCommand::Ls(server) => (runtime.block_on(profile::list(&server))?, server),
         ProfileCommand::Add { class, geometry, yes, server } => {
-            (runtime.block_on(profile::command::put(&server, &class, &geometry, yes))?, server)
+            (runtime.block_on(profile::put(&server, &class, &geometry, yes))?, server)
         }
         ProfileCommand::SetDefault { geometry, yes, server } => {
-            (runtime.block_on(profile::command::put(&server, "STANDARD", &geometry, yes))?, server)
+            (runtime.block_on(profile::put(&server, "STANDARD", &geometry, yes))?, server)
         }
         ProfileCommand::Apply { bucket, class, yes, server } => {
-            let plan = runtime.block_on(profile::command::apply(&server, &bucket, &class, yes))?;
+            let plan = runtime.block_on(profile::apply(&server, &bucket, &class, yes))?;
             let said = format!("{bucket} has {class}; `cairn profile ls` says when everything in it does\n");
             print(&server, &plan, said)?;
             return Ok(ExitCode::SUCCESS);
         }
     };
-    print(&server, &found, profile::command::show(&found))?;
+    print(&server, &found, profile::show(&found))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -293,8 +314,8 @@ fn raft_change(
     args: &AdminArgs,
     change: impl FnOnce(&RaftStatus) -> anyhow::Result<Change>,
 ) -> anyhow::Result<ExitCode> {
-    let status = asking()?.block_on(raft::command::change(args, change))?;
-    print(args, &status, raft::command::show(&status))?;
+    let status = asking()?.block_on(raft::change(args, change))?;
+    print(args, &status, raft::show(&status))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -313,17 +334,17 @@ fn change_drives(args: &AdminArgs, old: Option<&str>, new: &Path) -> anyhow::Res
             "several nodes run here: name the one that the drive is for by --endpoint, as `cairn node ls` shows it"
         )
     };
-    let question = ask::query(&[("new", &new.to_string_lossy()), ("old", old.unwrap_or_default())]);
+    let question = client::query(&[("new", &new.to_string_lossy()), ("old", old.unwrap_or_default())]);
     let clock = SystemClock::start();
-    let question = ask::Question::change(cairn::admin::DRIVES_PATH, &question);
-    let taken: TakenIn = serde_json::from_slice(&asking()?.block_on(ask::ask(target, question, &*clock))?)?;
+    let question = client::Question::change(cairn_node::admin::DRIVES_PATH, &question);
+    let taken: TakenIn = serde_json::from_slice(&asking()?.block_on(client::ask(target, question, &*clock))?)?;
     print(args, &taken, taken.to_string())?;
     Ok(ExitCode::SUCCESS)
 }
 
 fn status(args: &AdminArgs) -> anyhow::Result<Status> {
     let targets = Target::find(args)?;
-    let answer = asking()?.block_on(ask::any(&targets, cairn::admin::STATUS_PATH, &*SystemClock::start()))?;
+    let answer = asking()?.block_on(client::any(&targets, cairn_node::admin::STATUS_PATH, &*SystemClock::start()))?;
     Ok(serde_json::from_slice(&answer)?)
 }
 
@@ -334,12 +355,12 @@ fn no_quorum(
     details: impl FnOnce(&NoQuorumReport) -> String,
 ) -> anyhow::Result<ExitCode> {
     let Some(AskError::NoQuorum(report)) = error.downcast_ref() else { return Err(error) };
-    print(args, report, show::no_quorum(report) + &details(report))?;
+    print(args, report, status::no_quorum(report) + &details(report))?;
     Ok(ExitCode::from(NOT_AS_IT_SHOULD_BE))
 }
 
 fn print(args: &AdminArgs, value: &impl serde::Serialize, table: String) -> anyhow::Result<()> {
-    Ok(say::answer(args.json, value, table)?)
+    Ok(output::answer(args.json, value, table)?)
 }
 
 /// An error and what caused it, without saying twice what a cause repeats.

@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use super::AdminArgs;
+use crate::cli::AdminArgs;
 
 /// What is drained, and how.
 #[derive(Debug, Args)]

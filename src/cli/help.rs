@@ -2,7 +2,7 @@
 
 use clap::{Command, CommandFactory as _};
 
-use super::Cli;
+use crate::cli::Cli;
 
 /// What is said of the exit codes of a command that has none of its own.
 const EXIT_CODES: &str = "Exit code: 0 when it is done, 1 when it is not, 2 when the command line makes no sense.";

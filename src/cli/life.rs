@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::cli::{AdminArgs, Command, NodeArgs};
-use crate::server::config::STATE_USUAL;
-use crate::tls::TlsArgs;
-use crate::tls::nodes::NodeTlsArgs;
+use cairn_node::config::node_tls::NodeTlsArgs;
+use cairn_node::config::server::STATE_USUAL;
+use cairn_node::config::tls::TlsArgs;
 
 /// Where S3 is served unless something else is said: at the address of the node, on this port.
 const S3_PORT: u16 = 9000;

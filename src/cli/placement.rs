@@ -3,7 +3,7 @@
 use cairn_loadgen::quantity::parse_size;
 use clap::{Args, Subcommand};
 
-use super::AdminArgs;
+use crate::cli::AdminArgs;
 
 /// Which objects are looked at.
 #[derive(Debug, Args)]

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 
-use super::AdminArgs;
+use crate::cli::AdminArgs;
 
 /// What can be asked of profiles.
 #[derive(Debug, Subcommand)]

@@ -3,7 +3,7 @@
 use cairn_loadgen::quantity::parse_size;
 use clap::{Args, Subcommand};
 
-use super::AdminArgs;
+use crate::cli::AdminArgs;
 
 /// What can be asked and ordered of repair.
 #[derive(Debug, Subcommand)]

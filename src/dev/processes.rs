@@ -26,14 +26,14 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::admin::STATUS_PATH;
-use crate::ask::target::{RunningNode, nodes_path, read_nodes, write_nodes};
-use crate::ask::{self, Target, Trust};
 use crate::cli::DevArgs;
-use crate::credentials::Credentials;
+use crate::client::{self, Target, Trust};
 use crate::dev::processes::layout::{Layout, NodePlace};
-use crate::say;
-use crate::status::Status;
+use crate::output;
+use cairn_node::admin::STATUS_PATH;
+use cairn_node::admin::status::Status;
+use cairn_node::config::credentials::Credentials;
+use cairn_node::config::state_dir::{RunningNode, nodes_path, read_nodes, write_nodes};
 
 pub use layout::{LayoutError, formed_with};
 
@@ -78,11 +78,11 @@ pub async fn run(args: DevArgs, processes: u16) -> anyhow::Result<()> {
             Some((number, status)) = ended.next() => {
                 let place = layout.node(number);
                 let how = status.map_or_else(|error| error.to_string(), |status| status.to_string());
-                say::line(format_args!("node-{number} has ended ({how}); start it again with:\n  {}", place.command()));
+                output::line(format_args!("node-{number} has ended ({how}); start it again with:\n  {}", place.command()));
             }
         }
     }
-    say::aside("ending the nodes");
+    output::aside("ending the nodes");
     stop(&args.dir, &layout).await
 }
 
@@ -100,7 +100,7 @@ async fn start(dir: &Path, layout: &Layout) -> anyhow::Result<Ended> {
     let all = futures::future::try_join_all(serving);
     tokio::time::timeout(START_PATIENCE, all).await.context("not every node serves yet: see what they say above")??;
     let status = wait_for_voters(dir).await?;
-    say::line(greeting(dir, layout, &read_nodes(dir)?, &status));
+    output::line(greeting(dir, layout, &read_nodes(dir)?, &status));
     let ended = Ended::new();
     for node in running {
         ended.push(Box::pin(follow(node)));
@@ -139,7 +139,7 @@ async fn serves(node: &mut Running) -> anyhow::Result<()> {
 /// Reads what a node says until it has ended, so that it never waits for a full pipe.
 async fn follow(mut node: Running) -> (u16, io::Result<ExitStatus>) {
     while let Ok(Some(line)) = node.lines.next_line().await {
-        say::line(format_args!("node-{}: {line}", node.number));
+        output::line(format_args!("node-{}: {line}", node.number));
     }
     (node.number, node.child.wait().await)
 }
@@ -157,7 +157,7 @@ async fn wait_for_voters(dir: &Path) -> anyhow::Result<Status> {
     let targets: Vec<Target> = nodes.iter().map(target).collect();
     let until = tokio::time::Instant::now() + VOTERS_PATIENCE;
     loop {
-        let status: Status = serde_json::from_slice(&ask::any(&targets, STATUS_PATH, &*clock).await?)?;
+        let status: Status = serde_json::from_slice(&client::any(&targets, STATUS_PATH, &*clock).await?)?;
         // How many should vote follows from how many have been heard of.
         let heard = status.nodes.iter().filter(|node| node.standing == "alive" && node.member.is_some()).count();
         let seated = heard >= nodes.len() && status.metadata.voters >= status.metadata.voters_wanted;
@@ -205,7 +205,7 @@ async fn stop(dir: &Path, layout: &Layout) -> anyhow::Result<()> {
     let until = tokio::time::Instant::now() + STOP_PATIENCE;
     while pids.iter().any(|pid| !has_ended(pid.as_raw_nonzero().get().unsigned_abs())) {
         if tokio::time::Instant::now() >= until {
-            say::aside("some nodes do not end by themselves and are killed");
+            output::aside("some nodes do not end by themselves and are killed");
             signal_all(&pids, Signal::KILL);
             break;
         }

@@ -7,10 +7,10 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cairn::credentials::Credentials;
 use cairn_harness::s3::unsigned;
 use cairn_harness::server::{Launch, Server};
 use cairn_harness::{S3, Site, page};
+use cairn_node::config::credentials::Credentials;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 

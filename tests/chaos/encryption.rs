@@ -5,13 +5,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cairn::calendar::civil;
-use cairn::credentials::Credentials;
-use cairn::node::cluster_file::ClusterFile;
-use cairn::node::token::JoinToken;
 use cairn_core::Clock as _;
 use cairn_core::clock::SystemClock;
 use cairn_harness::{S3, Site};
+use cairn_node::admin::calendar::civil;
+use cairn_node::config::cluster_file::ClusterFile;
+use cairn_node::config::credentials::Credentials;
+use cairn_node::config::join_token::JoinToken;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
 
 use crate::CAIRN;

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cairn::credentials::Credentials;
 use cairn_harness::disks::{Filler, in_mount_namespace, leave_free, mount};
 use cairn_harness::server::Launch;
 use cairn_harness::{Answer, S3, Server, Site};
+use cairn_node::config::credentials::Credentials;
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 

@@ -5,10 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use cairn::credentials::Credentials;
-use cairn::node::cluster_file::ClusterFile;
 use cairn_harness::server::{Launch, Server};
 use cairn_harness::{Cluster, S3, Site};
+use cairn_node::config::cluster_file::ClusterFile;
+use cairn_node::config::credentials::Credentials;
 use memchr::memmem;
 use rustix::process::Signal;
 
@@ -250,7 +250,7 @@ async fn dev_processes_start_with_nothing_but_their_drives() {
     let launch = Launch::dev(CAIRN, &dir);
     let server = launch.clone().args(&["--processes", "2"]).start();
     let root = server.credentials();
-    user_with_an_object(&cairn::ask::target::read_nodes(&dir).unwrap()[0].s3, &root).await;
+    user_with_an_object(&cairn_node::config::state_dir::read_nodes(&dir).unwrap()[0].s3, &root).await;
     server.stop();
     assert_no_secret_on(&dir.join("node-1/drive-1"), &secrets_in(&fs::read(dir.join("cluster.json")).unwrap()), &root);
     for file in ["cluster.json", "credentials.json", "master.keys", "node-1/node.toml", "node-2/node.toml"] {

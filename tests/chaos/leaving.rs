@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use cairn::credentials::Credentials;
 use cairn_harness::{Answer, S3, Site};
+use cairn_node::config::credentials::Credentials;
 use rustix::process::Signal;
 use serde_json::Value;
 

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use cairn::credentials::Credentials;
 use cairn_harness::s3::unsigned;
 use cairn_harness::{Answer, S3, Site, page};
+use cairn_node::config::credentials::Credentials;
 
 use crate::CAIRN;
 

@@ -6,11 +6,11 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cairn::admin::STATUS_PATH;
-use cairn::placement::{Explanation, PLACEMENT_PATH, Stripe};
 use cairn_core::Geometry;
 use cairn_harness::server::{Launch, Server};
 use cairn_harness::{S3, Seed, seed};
+use cairn_node::admin::STATUS_PATH;
+use cairn_node::admin::placement::{Explanation, PLACEMENT_PATH, Stripe};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use serde_json::Value;
@@ -46,7 +46,7 @@ async fn filled(launch: &Launch, generator: &mut StdRng) -> Server {
 async fn stripes(s3: &S3) -> BTreeMap<String, Stripe> {
     let mut stripes = BTreeMap::new();
     for number in 0..OBJECTS {
-        let query = cairn::ask::query(&[("from", "0"), ("of", &format!("{BUCKET}/{number}"))]);
+        let query = cairn::client::query(&[("from", "0"), ("of", &format!("{BUCKET}/{number}"))]);
         let found: Explanation = serde_json::from_value(asked(s3, PLACEMENT_PATH, &query).await).unwrap();
         assert!(found.next.is_none());
         let found = found.extents.into_iter().filter_map(|extent| extent.stripe);

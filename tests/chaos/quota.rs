@@ -1,9 +1,9 @@
 //! A quota is met to the byte, whoever writes through whichever node.
 
 use bytes::Bytes;
-use cairn::credentials::Credentials;
 use cairn_harness::server::Launch;
 use cairn_harness::{Cluster, S3};
+use cairn_node::config::credentials::Credentials;
 use futures::future::join_all;
 
 use crate::CAIRN;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use bytes::Bytes;
-use cairn::credentials::Credentials;
 use cairn_harness::{S3, Site};
+use cairn_node::config::credentials::Credentials;
 use rustix::process::Signal;
 
 use crate::CAIRN;

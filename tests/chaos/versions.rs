@@ -6,11 +6,11 @@ use std::net::{TcpListener, TcpStream};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use cairn::node::cluster_file::ClusterFile;
-use cairn::node::token::JoinToken;
 use cairn_cluster::ConnectionKey;
 use cairn_cluster::greeting::{GREETING_BYTES, WIRE_VERSION};
 use cairn_harness::Site;
+use cairn_node::config::cluster_file::ClusterFile;
+use cairn_node::config::join_token::JoinToken;
 
 use crate::CAIRN;
 

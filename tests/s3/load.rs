@@ -81,7 +81,7 @@ async fn only_what_the_run_made_is_removed_and_only_if_it_may_be() {
 
     let (_, code, said) = bench(&server, "put --size 10 --concurrency 2 --objects 10 --keep");
     assert_eq!(code, 0, "{said}");
-    assert!(said.contains("stays in bucket cairn-bench-"), "{said}");
+    assert!(said.contains("keeping the objects in bucket cairn-bench-"), "{said}");
     assert!(buckets(&server).await.contains("<Name>cairn-bench-"));
 }
 
@@ -91,7 +91,7 @@ async fn what_goes_wrong_is_said_in_one_line() {
     let server = fresh(&home).start();
     for (line, expected) in [
         ("put --concurrency 0", "--concurrency must be"),
-        ("stat --verify", "--verify means nothing to stat"),
+        ("stat --verify", "--verify does not apply to the stat workload"),
         ("multipart --size 0", "makes 0 parts"),
     ] {
         let (report, code, said) = bench(&server, line);
@@ -112,5 +112,5 @@ async fn what_goes_wrong_is_said_in_one_line() {
     let silent = run(&format!("http://{free}"), "x");
     assert!(silent.contains("refused"), "{silent}");
     let plain = run(&server.endpoint().replace("http:", "https:"), "x");
-    assert!(plain.contains("no TLS is spoken there"), "{plain}");
+    assert!(plain.contains("the server does not use TLS"), "{plain}");
 }

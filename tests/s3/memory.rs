@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use cairn::ask::signature::{self, Request};
+use cairn::client::signature::{self, Request};
 use cairn_core::Clock as _;
 use cairn_core::clock::SystemClock;
 use futures::future::join_all;

@@ -1,11 +1,11 @@
 //! A client of a gateway in the same process: the requests are signed and answered as over a socket, and there is none.
 
 use bytes::Bytes;
-use cairn::ask::signature::{self, Request};
-use cairn::credentials::Credentials;
+use cairn::client::signature::{self, Request};
 use cairn_core::Clock;
 use cairn_core::clock::SystemClock;
 use cairn_gateway::Gateway;
+use cairn_node::config::credentials::Credentials;
 use http_body_util::{BodyExt, Full};
 
 /// How an upload ends, if nothing comes between.

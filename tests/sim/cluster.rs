@@ -221,7 +221,7 @@ impl World {
 
     /// What a node answers to `cairn status`; nothing where it cannot.
     async fn status(&self, running: &Running) -> Option<serde_json::Value> {
-        let (status, body) = running.s3.send("GET", cairn::admin::STATUS_PATH, "", Bytes::new()).await;
+        let (status, body) = running.s3.send("GET", cairn_node::admin::STATUS_PATH, "", Bytes::new()).await;
         if status == 200 { Some(serde_json::from_slice(&body).unwrap()) } else { None }
     }
 

@@ -7,11 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn::assembly::root_key::RootKeySources;
-use cairn::assembly::{Assembly, Parts};
-use cairn::dev::directories;
-use cairn::history::History;
-use cairn::node::cluster_file::ClusterFile;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{Clock, Elapsed, Entropy, WallTime};
 use cairn_gateway::GatewayConfig;
@@ -19,6 +14,11 @@ use cairn_harness::seed;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFiles};
 use cairn_journal::{Files, Shell};
 use cairn_lsm::MemoryOverlays;
+use cairn_node::config::cluster_file::ClusterFile;
+use cairn_node::config::log_retention::History;
+use cairn_node::drives::dev_layout;
+use cairn_node::runtime::root_key::RootKeySources;
+use cairn_node::runtime::{Assembly, Parts};
 use cairn_repair::RepairConfig;
 use cairn_state_machine::Row as _;
 use cairn_state_machine::rows::quarantine::QuarantineRow;
@@ -124,7 +124,7 @@ impl World {
     }
 
     async fn start(&self, clock: Arc<dyn Clock>) -> anyhow::Result<Assembly> {
-        let plan = directories::plan(&self.files, Self::dir(), Some(6))?;
+        let plan = dev_layout::plan(&self.files, Self::dir(), Some(6))?;
         let parts = Parts {
             files: self.files.shared(),
             overlays: Arc::new(MemoryOverlays),
@@ -282,7 +282,7 @@ impl World {
         }
         let lost: Vec<u16> = [1, 2, 3, 4, 5, 6].sample(&mut self.chance, 2).copied().collect();
         for &number in &lost {
-            self.remove(&directories::path(Self::dir(), number));
+            self.remove(&dev_layout::path(Self::dir(), number));
         }
         self.note(format!("lost drives {lost:?}"));
     }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 700;
 
 /// What each crate may depend on. Arrows run one way; tests and benches may use what they like.
-const ARROWS: [(&str, &[&str]); 14] = [
+const ARROWS: [(&str, &[&str]); 15] = [
     ("cairn-core", &[]),
     ("cairn-loadgen", &["cairn-core"]),
     ("cairn-journal", &["cairn-core"]),
@@ -25,7 +25,25 @@ const ARROWS: [(&str, &[&str]); 14] = [
     ("cairn-placement", &["cairn-core", "cairn-erasure", "cairn-state-machine", "cairn-metadata"]),
     ("cairn-gateway", &["cairn-core", "cairn-erasure", "cairn-state-machine", "cairn-metadata", "cairn-placement"]),
     ("cairn-repair", &["cairn-core", "cairn-erasure", "cairn-state-machine", "cairn-metadata", "cairn-placement"]),
-    ("cairn-harness", &["cairn", "cairn-core", "cairn-journal"]),
+    (
+        "cairn-node",
+        &[
+            "cairn-admin-api",
+            "cairn-cluster",
+            "cairn-core",
+            "cairn-erasure",
+            "cairn-gateway",
+            "cairn-journal",
+            "cairn-lsm",
+            "cairn-metadata",
+            "cairn-oplog",
+            "cairn-placement",
+            "cairn-repair",
+            "cairn-state-machine",
+            "cairn-storage-node",
+        ],
+    ),
+    ("cairn-harness", &["cairn", "cairn-core", "cairn-journal", "cairn-node"]),
 ];
 
 fn root() -> &'static Path {

@@ -8,14 +8,14 @@ use cairn_core::entropy::SystemEntropy;
 use cairn_journal::files::real::RealFiles;
 use cairn_storage_node::{DirError, DriveDir, Inspect};
 
-use super::ports::Port;
-use crate::config_file::FileError;
-use crate::credentials::{Credentials, CredentialsError};
-use crate::history::History;
-use crate::key_files;
-use crate::master_keys::{self, KeyFileError};
-use crate::node::cluster_file::ClusterFileError;
-use crate::node::config::{NodeConfig, Patience, Role};
+use crate::dev::processes::ports::Port;
+use cairn_node::config::cluster_file::ClusterFileError;
+use cairn_node::config::credentials::{Credentials, CredentialsError};
+use cairn_node::config::file::FileError;
+use cairn_node::config::key_files;
+use cairn_node::config::log_retention::History;
+use cairn_node::config::master_keys::{self, KeyFileError};
+use cairn_node::config::node::{NodeConfig, Patience, Role};
 
 /// What a person has said that stands in each node's file: whether signatures of version 2 are accepted, how much of the log is
 /// kept.
@@ -257,7 +257,7 @@ fn write_config(place: &NodePlace, inside: &[Port], (signature_v2, history): Sai
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::cluster_file::ClusterFile;
+    use cairn_node::config::cluster_file::ClusterFile;
 
     const ANY: &str = "127.0.0.1:0";
 

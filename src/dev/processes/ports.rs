@@ -10,7 +10,7 @@ use std::os::unix::net::{self, UnixDatagram};
 
 use cairn_core::entropy::SystemEntropy;
 
-use super::layout::LayoutError;
+use crate::dev::processes::layout::LayoutError;
 
 /// Where ports are taken from that nobody has asked for. Not those that the system gives away by itself: while a node is away,
 /// somebody's outgoing connection may take one of these, and the node could not come back.

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use cairn::ask::target::{RunningNode, read_nodes};
 use cairn::dev::processes::has_ended;
-use cairn::node::config::NodeConfig;
+use cairn_node::config::node::NodeConfig;
+use cairn_node::config::state_dir::{RunningNode, read_nodes};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::s3::S3;

@@ -2,10 +2,10 @@
 //! "may have happened", never "failed".
 
 use bytes::Bytes;
-use cairn::ask::signature::{self, Request};
-use cairn::credentials::Credentials;
+use cairn::client::signature::{self, Request};
 use cairn_core::Clock;
 use cairn_core::clock::SystemClock;
+use cairn_node::config::credentials::Credentials;
 use http_body_util::{BodyExt, Full};
 use hyper::StatusCode;
 use hyper_util::client::legacy::Client;

@@ -6,7 +6,7 @@ use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::{Mutex, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
-use cairn::credentials::Credentials;
+use cairn_node::config::credentials::Credentials;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::s3::S3;

@@ -73,8 +73,8 @@ async fn take_in(world: &World, machine: &Machine, old: Option<&Path>) -> PathBu
             // A drive that nobody writes to is not known to be dead.
             let (path, body) = (format!("/{BUCKET}/large-{}", number % 8), vec![7; 300 * KIB as usize]);
             s3.send("PUT", &path, "", Bytes::from(body)).await;
-            let query = cairn::ask::query(&[("new", &fresh.to_string_lossy()), ("old", &name)]);
-            let (status, said) = s3.send("POST", cairn::admin::DRIVES_PATH, &query, Bytes::new()).await;
+            let query = cairn::client::query(&[("new", &fresh.to_string_lossy()), ("old", &name)]);
+            let (status, said) = s3.send("POST", cairn_node::admin::DRIVES_PATH, &query, Bytes::new()).await;
             if status == 200 {
                 break;
             }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn::assembly::Assembly;
 use cairn_harness::seed;
 use cairn_journal::files::faulty::FaultPlan;
 use cairn_journal::files::reserve::{RESERVE_FILE, Reserve};
+use cairn_node::runtime::Assembly;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -100,7 +100,7 @@ impl World {
             }
             assert_eq!(client.send("PUT", &path(0, 0), "", Bytes::new()).await.0, 507);
         });
-        let first = cairn::dev::directories::path(Self::dir(), 1);
+        let first = cairn_node::drives::dev_layout::path(Self::dir(), 1);
         assert!(Reserve::load(self.files.shared(), &first).unwrap().usage().log_bytes > 0, "{RESERVE_FILE} is unused");
 
         self.until_power_cut(async |world, assembly| {

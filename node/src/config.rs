@@ -1,0 +1,18 @@
+//! Configuration files, key files and the state directory.
+
+pub mod cluster_file;
+pub mod cluster_secret;
+pub mod credentials;
+pub mod file;
+pub mod join_token;
+pub mod key_files;
+pub mod log_retention;
+pub mod master_keys;
+pub mod node;
+pub mod node_tls;
+pub mod peer_secrets;
+pub mod peers_file;
+pub mod permissions;
+pub mod server;
+pub mod state_dir;
+pub mod tls;

@@ -1,0 +1,287 @@
+//! Which cluster a node belongs to, as a file: the cluster's id and its secret. The same file goes to every node; whoever
+//! has it is a member. Once the secret with which nodes know each other was changed, that one stands in it, too.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use cairn_cluster::GreetingKey;
+use cairn_core::{ClusterId, Entropy};
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroize;
+
+use crate::config::cluster_secret::ClusterSecret;
+use crate::config::key_files;
+use crate::config::peer_secrets::{Fingerprint, Passes};
+
+/// The version of a file without secrets of its own for nodes. Earlier releases read no other.
+const FORMAT_FIRST: u32 = 1;
+
+/// The newest version.
+const FORMAT_VERSION: u32 = 2;
+
+/// No such file is longer.
+const BYTES_MAX: u64 = 4096;
+
+/// A cluster and its secret.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClusterFile {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// Encrypts the secrets of access keys. `cairn secret rotate` does not change it.
+    pub secret: ClusterSecret,
+    /// What makes a process a member of it.
+    pub passes: Passes,
+}
+
+/// Why the file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum ClusterFileError {
+    /// It cannot be read or written.
+    #[error("{path}: {source}")]
+    File {
+        /// Which file.
+        path: PathBuf,
+        /// Why.
+        source: std::io::Error,
+    },
+    /// It is not what it should be.
+    #[error("{path} is not a cluster's file: {what}")]
+    Malformed {
+        /// Which file.
+        path: PathBuf,
+        /// What is wrong.
+        what: String,
+    },
+    /// A node cannot start without it.
+    #[error(
+        "{path} is missing. Restore it from a backup, or run `cairn secret renew --token TOKEN` with the output of `cairn node \
+         token` on another node. If no node has it any more, see `cairn init --recover`"
+    )]
+    Missing {
+        /// Where it should be.
+        path: PathBuf,
+    },
+    /// It does not belong to the drives.
+    #[error(
+        "{path} belongs to cluster {found}, but the drives belong to cluster {expected}. Restore the right file, or move this \
+         one away to continue without the existing access keys"
+    )]
+    OtherCluster {
+        /// Which file.
+        path: PathBuf,
+        /// The cluster in the file.
+        found: ClusterId,
+        /// The cluster of the drives.
+        expected: ClusterId,
+    },
+    /// Others may read it.
+    #[error("{path} can be read by others: it holds the cluster's secret, so run `chmod 600 {path}`")]
+    Open {
+        /// Which file.
+        path: PathBuf,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Text {
+    format: u32,
+    cluster: ClusterId,
+    secret: String,
+    /// Those with which nodes know each other, the newest first; in version 1 it is the secret.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    node_secrets: Vec<String>,
+    /// Of those that are not accepted any more, what recognises them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    retired: Vec<String>,
+    /// The fingerprint of `secret`, in version 2. There the handshake no longer proves `secret`, and a node with a damaged one
+    /// would encrypt access keys that no other node can decrypt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    secret_fingerprint: Option<String>,
+}
+
+impl Drop for Text {
+    fn drop(&mut self) {
+        self.secret.zeroize();
+        self.node_secrets.iter_mut().for_each(Zeroize::zeroize);
+    }
+}
+
+/// 32 bytes in hexadecimal.
+fn bytes_of(text: &str) -> Option<[u8; 32]> {
+    let mut bytes = [0; 32];
+    hex::decode_to_slice(text, &mut bytes).ok().map(|()| bytes)
+}
+
+impl ClusterFile {
+    /// Draws a cluster that does not exist yet.
+    pub fn draw(entropy: &dyn Entropy) -> Self {
+        Self::begin(ClusterId(entropy.next_u128()), ClusterSecret::draw(entropy))
+    }
+
+    /// That of a cluster whose secret was never changed.
+    pub fn begin(cluster: ClusterId, secret: ClusterSecret) -> Self {
+        Self { cluster, passes: Passes::first(&secret), secret }
+    }
+
+    /// Reads it if it exists. A dangling symbolic link is an error, because its target may only be unmounted.
+    pub fn read_if_present(path: &Path) -> Result<Option<Self>, ClusterFileError> {
+        match path.symlink_metadata() {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            _ => Self::read(path).map(Some),
+        }
+    }
+
+    /// Reads it.
+    pub fn read(path: &Path) -> Result<Self, ClusterFileError> {
+        let failed = |source| ClusterFileError::File { path: path.to_owned(), source };
+        let malformed = |what: &str| ClusterFileError::Malformed { path: path.to_owned(), what: what.to_owned() };
+        let found = fs::metadata(path).map_err(failed)?;
+        if found.len() > BYTES_MAX {
+            return Err(malformed("it is too long"));
+        }
+        if found.permissions().mode() & 0o077 != 0 {
+            return Err(ClusterFileError::Open { path: path.to_owned() });
+        }
+        let mut text = fs::read(path).map_err(failed)?;
+        // serde's own words would repeat what stands there, and the secret stands there.
+        let parsed: Result<Text, _> = serde_json::from_slice(&text);
+        text.zeroize();
+        let parsed = parsed.map_err(|error| malformed(&format!("line {}, column {}", error.line(), error.column())))?;
+        if !(FORMAT_FIRST..=FORMAT_VERSION).contains(&parsed.format) {
+            return Err(malformed("it is of another version than this release knows"));
+        }
+        let unfit = || malformed("a secret is not 32 bytes in hexadecimal");
+        let secret = |text: &String| bytes_of(text).map(ClusterSecret::from_bytes).ok_or_else(unfit);
+        let first = Self::begin(parsed.cluster, secret(&parsed.secret)?);
+        if parsed.format == FORMAT_FIRST {
+            return Ok(first);
+        }
+        if parsed.secret_fingerprint != Some(Fingerprint::of(&first.secret).to_string()) {
+            return Err(malformed("its secret does not match its fingerprint"));
+        }
+        let accepted = parsed.node_secrets.iter().map(secret).collect::<Result<_, _>>()?;
+        let retired = parsed.retired.iter().map(|text| bytes_of(text).map(GreetingKey::from_bytes).ok_or_else(unfit));
+        let passes = Passes::known(accepted, retired.collect::<Result<_, _>>()?);
+        Ok(Self { passes: passes.ok_or_else(|| malformed("it has too many secrets, or none"))?, ..first })
+    }
+
+    /// Changes what stands in a file, whole or not at all, and durably. It stays its owner's. Nodes that share a file take turns.
+    pub fn update(path: &Path, change: impl FnOnce(&mut Self)) -> Result<Self, ClusterFileError> {
+        let failed = |source| ClusterFileError::File { path: path.to_owned(), source };
+        let dir = path.parent().unwrap_or(path);
+        let lock = fs::OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(".cluster.lock"));
+        let lock = lock.map_err(failed)?;
+        lock.lock().map_err(failed)?;
+        let before = Self::read(path)?;
+        let mut after = before.clone();
+        change(&mut after);
+        if after != before {
+            let owner = fs::metadata(path).map_err(failed)?;
+            let beside = after.write_beside(path)?;
+            let written = std::os::unix::fs::chown(&beside, Some(owner.uid()), Some(owner.gid()))
+                .and_then(|()| fs::rename(&beside, path))
+                .and_then(|()| fs::File::open(dir)?.sync_all());
+            written.map_err(failed)?;
+        }
+        Ok(after)
+    }
+
+    /// Writes it where nothing stands, for its owner alone, whole or not at all.
+    pub fn write(&self, path: &Path) -> Result<(), ClusterFileError> {
+        let beside = self.write_beside(path)?;
+        // Linking refuses to replace: the secret of a cluster that exists may be stored nowhere else.
+        let linked = fs::hard_link(&beside, path).and_then(|()| fs::remove_file(&beside));
+        let linked = linked.and_then(|()| key_files::sync_parent(path));
+        linked.map_err(|source| ClusterFileError::File { path: path.to_owned(), source })
+    }
+
+    /// Writes it beside where it is to stand, durably.
+    fn write_beside(&self, path: &Path) -> Result<PathBuf, ClusterFileError> {
+        let failed = |source| ClusterFileError::File { path: path.to_owned(), source };
+        let first = self.passes == Passes::first(&self.secret);
+        let text = Text {
+            format: if first { FORMAT_FIRST } else { FORMAT_VERSION },
+            cluster: self.cluster,
+            secret: hex::encode(self.secret.expose()),
+            node_secrets: if first {
+                Vec::new()
+            } else {
+                self.passes.accepted().iter().map(|secret| hex::encode(secret.expose())).collect()
+            },
+            retired: self.passes.retired().iter().map(|key| hex::encode(key.expose())).collect(),
+            secret_fingerprint: (!first).then(|| Fingerprint::of(&self.secret).to_string()),
+        };
+        let mut bytes = serde_json::to_vec_pretty(&text).map_err(|error| failed(error.into()))?;
+        bytes.push(b'\n');
+        let beside = path.with_extension("new");
+        let written = key_files::write_temporary(&beside, &bytes);
+        bytes.zeroize();
+        written.map_err(failed)?;
+        Ok(beside)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::entropy::SeededEntropy;
+
+    use super::*;
+
+    #[test]
+    fn a_cluster_survives_its_file_and_is_never_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("cluster.json");
+        let cluster = ClusterFile::draw(&*SeededEntropy::new(3));
+        cluster.write(&path).unwrap();
+        assert_eq!(ClusterFile::read(&path).unwrap(), cluster);
+        assert!(ClusterFile::draw(&*SeededEntropy::new(4)).write(&path).is_err());
+        assert_eq!(ClusterFile::read(&path).unwrap(), cluster);
+    }
+
+    #[test]
+    fn a_changed_secret_stands_beside_the_first_and_survives_its_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("cluster.json");
+        let cluster = ClusterFile::draw(&*SeededEntropy::new(3));
+        cluster.write(&path).unwrap();
+        let next = ClusterSecret::from_bytes([9; 32]);
+        let two = ClusterFile::update(&path, |file| file.passes.take(next.clone())).unwrap();
+        assert_eq!((two.passes.newest(), two.passes.before()), (&next, Some(&cluster.secret)));
+        assert_eq!(ClusterFile::read(&path).unwrap(), two);
+        let one = ClusterFile::update(&path, |file| assert!(file.passes.keep(Fingerprint::of(&next), file.cluster)));
+        let one = one.unwrap();
+        assert_eq!(ClusterFile::read(&path).unwrap(), one);
+        assert_eq!((one.secret.clone(), one.passes.retired().len()), (cluster.secret, 1));
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        let text = fs::read_to_string(&path).unwrap();
+        fs::write(&path, text.replace("\"format\": 2", "\"format\": 3")).unwrap();
+        assert!(matches!(ClusterFile::read(&path), Err(ClusterFileError::Malformed { .. })));
+    }
+
+    #[test]
+    fn damaged_secret_is_refused_after_a_rotation() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("cluster.json");
+        let mut cluster = ClusterFile::draw(&*SeededEntropy::new(3));
+        cluster.passes = Passes::first(&ClusterSecret::from_bytes([9; 32]));
+        cluster.write(&path).unwrap();
+        let text = fs::read_to_string(&path).unwrap();
+        fs::write(&path, text.replace(&hex::encode(cluster.secret.expose()), &"7".repeat(64))).unwrap();
+        assert!(ClusterFile::read(&path).unwrap_err().to_string().contains("fingerprint"));
+    }
+
+    #[test]
+    fn a_file_for_everybodys_eyes_or_of_another_kind_is_refused_without_its_words() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("cluster.json");
+        ClusterFile::draw(&*SeededEntropy::new(3)).write(&path).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
+        assert!(matches!(ClusterFile::read(&path), Err(ClusterFileError::Open { .. })));
+        fs::write(&path, "{\"format\": 1, \"secret\": hush}").unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+        let error = ClusterFile::read(&path).unwrap_err();
+        assert!(matches!(error, ClusterFileError::Malformed { .. }) && !error.to_string().contains("hush"));
+    }
+}

@@ -1,0 +1,197 @@
+//! A token to join with: the cluster's file and where some of its nodes are, as one word that can be pasted.
+//!
+//! ```text
+//! cairn-join-1-  cluster (16)  secret (32)               { 4 address (4) port (2) | 6 address (16) port (2) } ...  check (4)
+//! cairn-join-2-  cluster (16)  secret (32)  node secret (32)  ...
+//! ```
+//! The second form is that of a cluster whose nodes know each other by another secret than the one that encrypts access keys.
+//! Everything behind the last dash is hexadecimal, so that a double click marks all of it. The check finds a token that was copied
+//! in part. `docs/formats/join-token.md` is the same for people.
+
+use std::net::{IpAddr, SocketAddr};
+
+use cairn_core::ClusterId;
+use sha2::{Digest, Sha256};
+use zeroize::Zeroizing;
+
+use crate::config::cluster_file::ClusterFile;
+use crate::config::cluster_secret::ClusterSecret;
+use crate::config::peer_secrets::Passes;
+
+/// What a token begins with.
+const HEAD: &str = "cairn-join-1-";
+
+/// And one that holds two secrets.
+const HEAD_OF_TWO: &str = "cairn-join-2-";
+
+/// What those of all versions begin with.
+const FAMILY: &str = "cairn-join-";
+
+const CHECK_BYTES: usize = 4;
+
+/// More nodes than this are not named: one that answers knows all others.
+pub const SEEDS_MAX: usize = 8;
+
+/// What a token holds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JoinToken {
+    /// The cluster and its secret.
+    pub cluster: ClusterFile,
+    /// Where some of its nodes listen.
+    pub seeds: Vec<SocketAddr>,
+}
+
+/// Why a word is no token. It is never repeated: it may hold a secret.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidToken {
+    /// Something else was pasted.
+    #[error("this is no token to join with: `cairn node token` prints one on any node of the cluster")]
+    Foreign,
+    /// A part is missing, or was changed.
+    #[error("the token is not whole: copy all of the line that `cairn node token` prints")]
+    Damaged,
+    /// A later release made it.
+    #[error("the token is of a later release than this one: install that one here")]
+    Newer,
+}
+
+impl JoinToken {
+    /// The word.
+    pub fn encode(&self) -> Zeroizing<String> {
+        let mut bytes = Zeroizing::new(Vec::with_capacity(80 + SEEDS_MAX * 19 + CHECK_BYTES));
+        bytes.extend(self.cluster.cluster.to_bytes());
+        bytes.extend(self.cluster.secret.expose());
+        let newest = self.cluster.passes.newest();
+        let head = if *newest == self.cluster.secret {
+            HEAD
+        } else {
+            bytes.extend(newest.expose());
+            HEAD_OF_TWO
+        };
+        for seed in self.seeds.iter().take(SEEDS_MAX) {
+            match seed.ip() {
+                IpAddr::V4(ip) => {
+                    bytes.push(4);
+                    bytes.extend(ip.octets());
+                }
+                IpAddr::V6(ip) => {
+                    bytes.push(6);
+                    bytes.extend(ip.octets());
+                }
+            }
+            bytes.extend(seed.port().to_be_bytes());
+        }
+        let check = check(&bytes);
+        bytes.extend(check);
+        Zeroizing::new(format!("{head}{}", *Zeroizing::new(hex::encode(&*bytes))))
+    }
+
+    /// The inverse.
+    pub fn decode(word: &str) -> Result<Self, InvalidToken> {
+        let word = word.trim();
+        let two = word.starts_with(HEAD_OF_TWO);
+        let Some(text) = word.strip_prefix(if two { HEAD_OF_TWO } else { HEAD }) else {
+            let later = word.strip_prefix(FAMILY).and_then(|rest| rest.split('-').next()?.parse::<u32>().ok());
+            return Err(if later.is_some_and(|version| version > 2) {
+                InvalidToken::Newer
+            } else {
+                InvalidToken::Foreign
+            });
+        };
+        let bytes = Zeroizing::new(hex::decode(text).map_err(|_| InvalidToken::Damaged)?);
+        let (content, found) = bytes.split_last_chunk::<CHECK_BYTES>().ok_or(InvalidToken::Damaged)?;
+        if check(content) != *found {
+            return Err(InvalidToken::Damaged);
+        }
+        let (cluster, rest) = content.split_first_chunk::<16>().ok_or(InvalidToken::Damaged)?;
+        let (secret, mut rest) = take_secret(rest)?;
+        let mut cluster = ClusterFile::begin(ClusterId::from_bytes(*cluster), secret);
+        if two {
+            let (newest, behind) = take_secret(rest)?;
+            (cluster.passes, rest) = (Passes::first(&newest), behind);
+        }
+        let mut seeds = Vec::new();
+        while !rest.is_empty() && seeds.len() < SEEDS_MAX {
+            let (seed, behind) = take_seed(rest).ok_or(InvalidToken::Damaged)?;
+            seeds.push(seed);
+            rest = behind;
+        }
+        if !rest.is_empty() || seeds.is_empty() {
+            return Err(InvalidToken::Damaged);
+        }
+        Ok(Self { cluster, seeds })
+    }
+}
+
+fn take_secret(bytes: &[u8]) -> Result<(ClusterSecret, &[u8]), InvalidToken> {
+    let (secret, rest) = bytes.split_first_chunk::<32>().ok_or(InvalidToken::Damaged)?;
+    Ok((ClusterSecret::from_bytes(*secret), rest))
+}
+
+fn take_seed(bytes: &[u8]) -> Option<(SocketAddr, &[u8])> {
+    let (family, rest) = bytes.split_first()?;
+    let (ip, rest) = match family {
+        4 => rest.split_first_chunk::<4>().map(|(ip, rest)| (IpAddr::from(*ip), rest))?,
+        6 => rest.split_first_chunk::<16>().map(|(ip, rest)| (IpAddr::from(*ip), rest))?,
+        _ => return None,
+    };
+    let (port, rest) = rest.split_first_chunk::<2>()?;
+    Some((SocketAddr::new(ip, u16::from_be_bytes(*port)), rest))
+}
+
+fn check(bytes: &[u8]) -> [u8; CHECK_BYTES] {
+    let digest = Sha256::digest(bytes);
+    let mut check = [0; CHECK_BYTES];
+    check.copy_from_slice(&digest[..CHECK_BYTES]);
+    check
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::entropy::SeededEntropy;
+
+    use super::*;
+
+    fn token(seeds: &[&str]) -> JoinToken {
+        let seeds = seeds.iter().map(|seed| seed.parse().unwrap()).collect();
+        JoinToken { cluster: ClusterFile::draw(&*SeededEntropy::new(5)), seeds }
+    }
+
+    #[test]
+    fn a_token_survives_being_pasted() {
+        for seeds in [&["10.0.0.1:7000"][..], &["10.0.0.1:7000", "[2001:db8::7]:65535", "127.0.0.1:1"]] {
+            let token = token(seeds);
+            let word = token.encode();
+            assert!(word.len() < 400 && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-'));
+            assert_eq!(JoinToken::decode(&format!(" {}\n", *word)).as_ref(), Ok(&token));
+        }
+        let many = JoinToken { seeds: vec!["10.0.0.1:7000".parse().unwrap(); SEEDS_MAX + 3], ..token(&[]) };
+        assert_eq!(JoinToken::decode(&many.encode()).unwrap().seeds.len(), SEEDS_MAX);
+    }
+
+    #[test]
+    fn the_newest_secret_goes_along_with_the_first() {
+        let mut token = token(&["10.0.0.1:7000"]);
+        token.cluster.passes.take(ClusterSecret::from_bytes([9; 32]));
+        let word = token.encode();
+        assert!(word.starts_with("cairn-join-2-") && word.len() < 400);
+        let decoded = JoinToken::decode(&word).unwrap();
+        assert_eq!(decoded.cluster.secret, token.cluster.secret);
+        assert_eq!(decoded.cluster.passes, Passes::first(&ClusterSecret::from_bytes([9; 32])));
+        assert_eq!(JoinToken::decode(&word.replace("join-2", "join-1")), Err(InvalidToken::Damaged));
+    }
+
+    #[test]
+    fn whatever_else_is_pasted_is_refused_for_what_it_is() {
+        let word = token(&["10.0.0.1:7000"]).encode();
+        for end in 0..word.len() {
+            let expected = if end < HEAD.len() { InvalidToken::Foreign } else { InvalidToken::Damaged };
+            assert_eq!(JoinToken::decode(&word[..end]), Err(expected), "{end}");
+        }
+        let changed = word.replacen(&word[20..21], if &word[20..21] == "0" { "1" } else { "0" }, 1);
+        assert_eq!(JoinToken::decode(&changed), Err(InvalidToken::Damaged));
+        assert_eq!(JoinToken::decode("cairn-join-3-00"), Err(InvalidToken::Newer));
+        assert_eq!(JoinToken::decode("hunter2"), Err(InvalidToken::Foreign));
+        assert_eq!(JoinToken::decode(&token(&[]).encode()), Err(InvalidToken::Damaged), "nobody to ask");
+    }
+}

@@ -1,0 +1,60 @@
+//! `peers.json`: the S3 endpoints of the other nodes, so that commands still work when the local node does not respond.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use cairn_cluster::{Members, Standing};
+use cairn_core::follow;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::config::tls;
+
+const FILE: &str = "peers.json";
+
+/// The most endpoints that are listed. A command probes all of them at once.
+const PEERS_MAX: usize = 16;
+
+/// The endpoints listed in a node's directory. The file is only a fallback, so one that cannot be read counts as empty.
+pub fn read(dir: &Path) -> Vec<String> {
+    std::fs::read(dir.join(FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
+}
+
+/// Keeps the file current until the handle is dropped.
+pub fn keep(dir: PathBuf, mut members: follow::Receiver<Arc<Members>>) -> AbortOnDropHandle<()> {
+    AbortOnDropHandle::new(tokio::spawn(async move {
+        let mut written = Vec::new();
+        loop {
+            let current = endpoints(&members.borrow_and_update());
+            if current != written {
+                match write(&dir, &current) {
+                    Ok(()) => written = current,
+                    Err(error) => tracing::warn!(%error, dir = %dir.display(), "cannot write {FILE}"),
+                }
+            }
+            if members.changed().await.is_err() {
+                return;
+            }
+        }
+    }))
+}
+
+fn endpoints(members: &Members) -> Vec<String> {
+    let known = members.0.values().filter(|member| member.standing != Standing::Dead);
+    let endpoints = known.filter_map(|member| {
+        let profile = member.profile.as_ref()?;
+        let s3 = profile.s3?;
+        // A node that serves S3 on all interfaces is reached on the one that it uses for other nodes.
+        let ip = if s3.ip().is_unspecified() { profile.address.ip() } else { s3.ip() };
+        Some(tls::endpoint(SocketAddr::new(ip, s3.port()), profile.tls))
+    });
+    endpoints.take(PEERS_MAX).collect()
+}
+
+fn write(dir: &Path, endpoints: &[String]) -> io::Result<()> {
+    // Several nodes may share the directory.
+    let temporary = dir.join(format!(".{FILE}.{}", std::process::id()));
+    std::fs::write(&temporary, serde_json::to_vec_pretty(endpoints)?)?;
+    std::fs::rename(&temporary, dir.join(FILE))
+}

@@ -1,0 +1,4 @@
+//! Control loops. Each keeps its pure decision apart from the task that applies it.
+
+pub mod secret_manager;
+pub mod voters;

@@ -1,0 +1,41 @@
+//! Metrics of how full the drives are.
+
+use std::sync::Arc;
+
+use cairn_core::ChunkStore as _;
+use cairn_journal::files::reserve::ReserveUsage;
+use cairn_storage_node::Drive;
+use prometheus_client::registry::Registry;
+
+use crate::admin::status::Status;
+use crate::admin::status::capacity::{DriveCapacity, State};
+use crate::metrics::table::{Labels, number, numbers};
+
+/// Registers them from a status.
+pub fn register(registry: &mut Registry, status: &Status) {
+    let capacity = &status.capacity;
+    let labels = |id: &str| -> Option<Labels> {
+        let drive = status.drives.iter().find(|drive| drive.id == id)?;
+        Some(vec![("drive", drive.id.clone()), ("label", drive.label.clone()), ("node", drive.node.clone())])
+    };
+    let each = |of: fn(&DriveCapacity) -> u64| {
+        capacity.drives.iter().filter_map(move |drive| Some((labels(&drive.id)?, of(drive))))
+    };
+    let used = "Share of a drive's filesystem that is not free for data";
+    numbers(registry, "drive_used_percent", used, each(|drive| u64::from(drive.used_percent)));
+    let nearly = "Whether a drive is nearly full or full";
+    numbers(registry, "drive_nearly_full", nearly, each(|drive| u64::from(drive.state >= State::NearlyFull)));
+    numbers(registry, "drive_full", "Whether a drive is full", each(|drive| u64::from(drive.state == State::Full)));
+    let refused = u64::from(capacity.data_refused || !capacity.full_nodes.is_empty());
+    number(registry, "capacity_exhausted", "Whether writes are refused for lack of space", refused);
+}
+
+/// Registers the metadata reserves of this node's drives.
+pub fn register_reserves(registry: &mut Registry, drives: &[Arc<Drive>]) {
+    let each = |of: fn(ReserveUsage) -> u64| {
+        drives.iter().map(move |drive| (vec![("drive", drive.drive().to_string())], of(drive.dir().reserve().usage())))
+    };
+    numbers(registry, "drive_reserve_bytes", "Size of a drive's metadata reserve", each(|usage| usage.size_bytes));
+    let used = "Part of the reserve that holds metadata because the filesystem was full";
+    numbers(registry, "drive_reserve_used_bytes", used, each(|usage| usage.used_bytes));
+}

@@ -1,0 +1,56 @@
+//! How far each member of the log is behind it. Only the one that leads knows, and only it tells.
+
+use prometheus_client::registry::Registry;
+
+use crate::admin::raft::Member;
+use crate::metrics::table::numbers;
+
+/// Has it told.
+pub fn register(registry: &mut Registry, members: &[Member]) {
+    let behind = members.iter().filter_map(|member| {
+        let labels = vec![("member", member.member.to_string()), ("node", member.node.clone())];
+        Some((labels, member.lag?))
+    });
+    numbers(
+        registry,
+        "log_entries_behind",
+        "Entries of the log that a member lacks, as the one that leads knows",
+        behind,
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::WallTime;
+
+    use super::*;
+    use crate::admin::status::certificates::Ends;
+    use crate::metrics::certificates;
+
+    #[test]
+    fn members_that_lag_and_certificates_that_end_are_told_and_documented() {
+        let member = |member, lag| Member {
+            address: None,
+            member,
+            node: format!("node-{member}"),
+            part: "votes".to_owned(),
+            matched_index: lag,
+            lag,
+            heard_ms_ago: None,
+            astray: false,
+            kept_from_voting: false,
+        };
+        let mut registry = Registry::default();
+        register(&mut registry, &[member(1, Some(0)), member(2, Some(70)), member(3, None)]);
+        let day = 24 * 60 * 60 * 1000;
+        certificates::register(&mut registry, Ends { s3_ms: Some(9 * day), nodes_ms: None }, WallTime(2 * day));
+        let mut text = String::new();
+        prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+        let told: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
+        assert_eq!(told.len(), 3, "{text}");
+        assert!(told.contains(&"log_entries_behind{member=\"2\",node=\"node-2\"} 70"), "{text}");
+        assert!(told.contains(&"certificate_days_left{certificate=\"s3\"} 7"), "{text}");
+        let page = include_str!("../../../docs/operations/metrics.md");
+        assert!(page.contains("`cairn_log_entries_behind`") && page.contains("`cairn_certificate_days_left`"));
+    }
+}

@@ -1,0 +1,159 @@
+//! A node that stops says so, and nobody waits for it. For the others it is suspect from that moment on, as if it had been silent for long:
+//! reads and writes go around its drives before they are gone. Another start of it is believed at once.
+//!
+//! ```text
+//! members as they are heard ---+
+//!                              +--> members as everything in this process sees them
+//! who has said farewell -------+
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_cluster::service::{Declined, Failure, Reply, Request};
+use cairn_cluster::{Call, Class, Members, Pool, ServiceId, Standing};
+use cairn_core::NodeId;
+use cairn_core::follow;
+use futures::future::join_all;
+use minicbor::{Decode, Encode};
+use tokio_util::sync::CancellationToken;
+
+use crate::peers::rpc::LEAVE;
+
+/// How long a node that stops waits for others to take note. They do nothing but that.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// More nodes than any cluster has.
+const NODES_MAX: usize = 4096;
+
+/// What a node says when it stops.
+#[derive(Debug, Encode, Decode)]
+struct Farewell {
+    /// Which start of it ends.
+    #[n(0)]
+    generation: u64,
+}
+
+/// Who has said farewell, and in which start.
+#[derive(Debug, Default)]
+pub struct Leaving(follow::Sender<BTreeMap<NodeId, u64>>);
+
+impl Leaving {
+    /// Takes note of a farewell. Nobody can say it for another: who it is was proven.
+    pub fn answer(&self, request: &Request) -> Result<Reply, Failure> {
+        let farewell: Farewell = minicbor::decode(&request.head).map_err(|_| Declined::NotUnderstood)?;
+        self.0.change(|left| {
+            if left.len() >= NODES_MAX && !left.contains_key(&request.from) {
+                return false;
+            }
+            let known = left.entry(request.from).or_default();
+            let news = farewell.generation > *known;
+            *known = farewell.generation.max(*known);
+            news
+        });
+        Ok(Reply::head(Bytes::new()))
+    }
+
+    /// Puts both together for as long as it may.
+    pub async fn keep(
+        self: Arc<Self>,
+        mut heard: follow::Receiver<Arc<Members>>,
+        seen: follow::Sender<Arc<Members>>,
+        stop: CancellationToken,
+    ) {
+        let mut left = self.0.subscribe();
+        loop {
+            let members = without(&heard.borrow_and_update().clone(), &left.borrow_and_update());
+            seen.change(|before| {
+                let news = *before != members;
+                *before = members;
+                news
+            });
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                changed = left.changed() => if changed.is_err() { return },
+                changed = heard.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+}
+
+/// The members, those that have left suspect.
+fn without(members: &Arc<Members>, left: &BTreeMap<NodeId, u64>) -> Arc<Members> {
+    let gone = |node: &NodeId, generation| left.get(node).is_some_and(|left| *left >= generation);
+    if !members.0.iter().any(|(node, member)| member.standing == Standing::Alive && gone(node, member.generation)) {
+        return members.clone();
+    }
+    let mut members = (**members).clone();
+    for (node, member) in &mut members.0 {
+        if member.standing == Standing::Alive && gone(node, member.generation) {
+            member.standing = Standing::Suspect;
+        }
+    }
+    Arc::new(members)
+}
+
+/// Says to everybody who is alive that this start of this node ends. Whoever does not hear it finds out by itself.
+pub async fn say_farewell(pool: &Pool, generation: u64, members: &Members) {
+    let farewell = minicbor::to_vec(Farewell { generation }).expect("encoding into memory does not fail");
+    let farewell = Bytes::from(farewell);
+    let said = members.with(Standing::Alive).map(|member| {
+        let call = Call::new(ServiceId::CONTROL, LEAVE, farewell.clone());
+        async move {
+            if let Err(error) = pool.call(member.node, Class::Control, call, PATIENCE).await {
+                tracing::debug!(%error, "a node has not heard that this one leaves");
+            }
+        }
+    });
+    join_all(said).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_cluster::{Member, Payload};
+    use cairn_core::Elapsed;
+
+    use super::*;
+
+    fn members(generation: u64, standing: Standing) -> Arc<Members> {
+        let node = NodeId(7);
+        let member = Member { node, generation, standing, since: Elapsed(Duration::ZERO), profile: None };
+        Arc::new(Members([(node, member)].into()))
+    }
+
+    fn farewell(generation: u64) -> Request {
+        Request {
+            from: NodeId(7),
+            class: Class::Control,
+            method: LEAVE,
+            patience: PATIENCE,
+            head: minicbor::to_vec(Farewell { generation }).unwrap().into(),
+            body: Payload::empty(),
+        }
+    }
+
+    #[tokio::test]
+    async fn who_has_said_farewell_is_suspect_until_it_starts_again() {
+        let leaving = Arc::new(Leaving::default());
+        let (heard, hearing) = follow::follow(members(3, Standing::Alive));
+        let (seen, mut seeing) = follow::follow(Arc::default());
+        let (stop, node) = (CancellationToken::new(), NodeId(7));
+        let keeping = tokio::spawn(leaving.clone().keep(hearing, seen, stop.clone()));
+        seeing.wait_for(|members| members.standing(node) == Standing::Alive).await.unwrap();
+        leaving.answer(&farewell(3)).unwrap();
+        seeing.wait_for(|members| members.standing(node) == Standing::Suspect).await.unwrap();
+        // A heartbeat that was on its way changes nothing, another start does.
+        heard.replace(members(3, Standing::Alive));
+        heard.replace(members(4, Standing::Alive));
+        seeing.wait_for(|members| members.standing(node) == Standing::Alive).await.unwrap();
+        leaving.answer(&farewell(3)).unwrap();
+        assert_eq!(without(&members(4, Standing::Alive), &leaving.0.borrow()).standing(node), Standing::Alive);
+        assert_eq!(without(&members(3, Standing::Dead), &leaving.0.borrow()).standing(node), Standing::Dead);
+        assert!(leaving.answer(&Request { head: Bytes::from_static(b"\xFFno"), ..farewell(9) }).is_err());
+        stop.cancel();
+        keeping.await.unwrap();
+    }
+}

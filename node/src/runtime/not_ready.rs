@@ -1,0 +1,160 @@
+//! What S3 clients are told by a node that does not follow the log yet: come back later. Its address is taken from the first
+//! moment on, and a connection that nobody answers would look like a node that hangs.
+//!
+//! Once its log is open, the node also serves the diagnostics that need no quorum: it may be waiting for one for a long time.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_core::admission::Slots;
+use cairn_gateway::admin::diagnostics::{self, LocalCaller};
+use cairn_gateway::signature_v4::usual::Circumstances;
+use cairn_gateway::tls::Tls;
+use cairn_metadata::MetadataNode;
+use cairn_state_machine::Row as _;
+use cairn_state_machine::rows::cluster::ClusterRow;
+use http::{HeaderValue, Request, Response, StatusCode, header, request};
+use http_body_util::{Either, Full};
+use hyper::body::{Body as _, Incoming};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+
+use crate::admin::report_body;
+use crate::admin::status::Node;
+use crate::admin::status::quorum::LocalState;
+use crate::runtime::startup::{Opened, Phase, Startup};
+
+/// The most connections at a time. One more displaces the oldest connection of the source address that has the most.
+const CONNECTIONS_MAX: usize = 256;
+
+/// How long a client may take for the head of its request.
+const HEAD_PATIENCE: Duration = Duration::from_secs(5);
+
+/// How long after a refused accept the next one is tried.
+const ACCEPT_REST: Duration = Duration::from_millis(50);
+
+/// How long a connection may last, including a TLS handshake and a probe of the other nodes.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Answers everybody so, for as long as it is asked to.
+pub async fn turn_away(listener: &TcpListener, tls: Option<Arc<Tls>>, startup: Arc<Startup>) -> Infallible {
+    let slots = Slots::new(CONNECTIONS_MAX);
+    let mut connections = JoinSet::new();
+    loop {
+        let (stream, peer) = match listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(%error, "a connection could not be accepted");
+                tokio::time::sleep(ACCEPT_REST).await;
+                continue;
+            }
+        };
+        while connections.try_join_next().is_some() {}
+        let serving = serve(stream, tls.clone(), startup.clone());
+        connections.spawn(slots.run(peer.ip().into(), async move {
+            if let Err(error) =
+                tokio::time::timeout(CONNECTION_TIMEOUT, serving).await.unwrap_or_else(|late| Err(late.into()))
+            {
+                tracing::debug!(%error, "a client did not wait to be turned away");
+            }
+        }));
+    }
+}
+
+async fn serve(
+    stream: TcpStream,
+    tls: Option<Arc<Tls>>,
+    startup: Arc<Startup>,
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    let service = service_fn(move |request: Request<Incoming>| {
+        let (phase, (mut head, body)) = (startup.phase(), request.into_parts());
+        cairn_gateway::host::name(&mut head);
+        let bodiless = body.is_end_stream();
+        async move {
+            let diagnosis = match &phase {
+                Phase::Quorum(opened) if diagnostics::is_match(&head) => diagnose(opened, &head, bodiless).await,
+                _ => None,
+            };
+            let response = diagnosis.map(|response| response.map(Either::Left));
+            Ok::<_, Infallible>(response.unwrap_or_else(|| starting(&phase).map(Either::Right)))
+        }
+    });
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_PATIENCE).keep_alive(false);
+    builder.http2().max_concurrent_streams(1);
+    match tls {
+        None => builder.serve_connection(TokioIo::new(stream), service).into_owned().await,
+        Some(tls) => {
+            let stream = tls.accept(stream).await?;
+            builder.serve_connection(TokioIo::new(stream), service).into_owned().await
+        }
+    }
+}
+
+/// The response to a diagnostic request; none if the cluster probably has a leader, because then other nodes know more.
+async fn diagnose(opened: &Opened, head: &request::Parts, bodiless: bool) -> Option<diagnostics::Response> {
+    let Opened { node, outlook, drives, own, sealer, clock } = opened;
+    let around = Circumstances { bodiless, region: None, now: clock.wall() };
+    let caller = diagnostics::authenticate(head, around, &node.local_rows(), sealer);
+    match caller {
+        LocalCaller::Root => {}
+        _ if !is_formed(node) => return None,
+        LocalCaller::Unverified if head.headers.contains_key(header::AUTHORIZATION) => return None,
+        LocalCaller::Rejected | LocalCaller::Unverified => return Some(diagnostics::denied()),
+    }
+    let has_leader = |nodes: &[Node]| node.status().leader.is_some() || nodes.iter().any(Node::is_alive);
+    match (LocalState { node, outlook, drives, own, clock: &**clock, ready: false }).report().await {
+        Ok(report) if !report.quorum.is_lost() && has_leader(&report.nodes) => None,
+        report => Some(diagnostics::reported(report_body(report))),
+    }
+}
+
+/// Whether the local rows contain the cluster, and with it a root key. Those of a node that is joining do not yet.
+fn is_formed(node: &MetadataNode) -> bool {
+    matches!(ClusterRow::get(&node.local_rows(), &()), Ok(Some(_)))
+}
+
+fn starting(phase: &Phase) -> Response<Full<Bytes>> {
+    let document = format!(
+        "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>ServiceUnavailable</Code><Message>{}</Message></Error>",
+        phase.message()
+    );
+    let mut answer = Response::new(Full::new(Bytes::from(document)));
+    *answer.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    let headers = answer.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
+    headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+    answer
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn whoever_comes_too_early_is_told_so() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let client = async {
+            let mut stream = TcpStream::connect(address).await.unwrap();
+            stream.write_all(b"PUT /b/k HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc").await.unwrap();
+            let mut text = String::new();
+            stream.read_to_string(&mut text).await.unwrap();
+            text
+        };
+        tokio::select! {
+            never = turn_away(&listener, None, Arc::default()) => match never {},
+            text = client => {
+                assert!(text.starts_with("HTTP/1.1 503") && text.contains("<Code>ServiceUnavailable</Code>"), "{text}");
+                assert!(text.to_lowercase().contains("connection: close"), "{text}");
+            }
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Forming the cluster with its root key, and deciding at each later start which root key is in force.
+//!
+//! ```text
+//! the environment -> a root key in the log that can be decrypted -> credentials.json -> a new key (standalone), or wait (node)
+//! ```
+//! A root key that cannot be decrypted is left in the log, so that restoring the right cluster file restores it.
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use cairn_core::Geometry;
+use cairn_gateway::SecretSealer;
+use cairn_gateway::seal::OpenError;
+use cairn_metadata::{Client, StartError};
+use cairn_state_machine::row::{Row, Table};
+use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::{Operation, Outcome, RowSource};
+use minicbor::bytes::ByteVec;
+
+use crate::config::credentials::Credentials;
+use crate::drives::topology::new_drive;
+use crate::runtime::Parts;
+use crate::runtime::storage::{Core, FIRST_VOTER, Rooms};
+
+/// How often a node without a usable root key checks whether another node has set one.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The root keys that a process is started with.
+#[derive(Debug, Clone, Default)]
+pub struct RootKeySources {
+    /// From the environment. It replaces the root key in the log.
+    pub demanded: Option<Credentials>,
+    /// From `credentials.json`. It is used only if the log has no root key that can be decrypted.
+    pub saved: Option<Credentials>,
+}
+
+/// Waits until the metadata is ready, forming the cluster in `zone` if it is new, and returns the root key in force.
+pub async fn settle(
+    parts: &Parts,
+    core: &Core,
+    rooms: &Rooms,
+    RootKeySources { demanded, saved }: RootKeySources,
+    zone: String,
+) -> anyhow::Result<Credentials> {
+    let sealer = SecretSealer::new(rooms.secret().expose());
+    match core.node.ready().await {
+        Ok(()) => {}
+        Err(StartError::NotFormed) => {
+            let key = demanded.clone().or(saved.clone()).unwrap_or_else(|| Credentials::draw(&*parts.entropy));
+            core.node.form(form(parts, rooms, (&sealer, &key), zone)?).await?;
+            core.node.ready().await?;
+        }
+        Err(error) => return Err(error.into()),
+    }
+    let client = core.node.client(SessionKind::Gateway).await?;
+    let known = decryptable_root_keys(&client.read().await?, &sealer)?;
+    let credentials = match (demanded, known.first(), saved) {
+        (Some(key), ..) if known == [key.clone()] => key,
+        (Some(key), ..) | (None, None, Some(key)) => replace(parts, &client, &sealer, key, known).await?,
+        (None, Some(key), _) => key.clone(),
+        (None, None, None) => wait_for_root_key(&client, &sealer).await?,
+    };
+    client.close().await;
+    Ok(credentials)
+}
+
+/// Makes `key` the only root key that this cluster secret can decrypt.
+async fn replace(
+    parts: &Parts,
+    client: &Client,
+    sealer: &SecretSealer,
+    key: Credentials,
+    known: Vec<Credentials>,
+) -> anyhow::Result<Credentials> {
+    if known.is_empty() {
+        tracing::warn!(access_key = key.access_key, "no root key can be decrypted with this cluster file: setting one");
+    }
+    if client.covered().is_some() {
+        anyhow::bail!(
+            "the root key cannot be set while the operation log is read-only: restore the missing drives, or start with \
+             the original cluster.json and root key, or continue with --without"
+        );
+    }
+    let sealed = sealer.seal(&key.access_key, &key.secret_key, &*parts.entropy)?;
+    let put = Operation::PutAccessKey { id: key.access_key.clone(), sealed_secret: ByteVec::from(sealed), root: true };
+    let others = known.into_iter().filter(|other| other.access_key != key.access_key);
+    let removals = others.map(|other| Operation::RemoveAccessKey { id: other.access_key });
+    for outcome in client.propose(std::iter::once(put).chain(removals).collect()).await? {
+        if let Outcome::Refused(refusal) = outcome {
+            anyhow::bail!("the root key cannot be replaced: {refusal}");
+        }
+    }
+    Ok(key)
+}
+
+/// Waits until another node has set a root key. This node keeps voting meanwhile, because that node needs a quorum.
+async fn wait_for_root_key(client: &Client, sealer: &SecretSealer) -> anyhow::Result<Credentials> {
+    tracing::warn!(
+        "no root key can be decrypted with this cluster file: waiting until one is set. Start any node with \
+         CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY, or restore the old cluster.json on every node"
+    );
+    loop {
+        if let Some(key) = decryptable_root_keys(&client.read_stale(), sealer)?.into_iter().next() {
+            return Ok(key);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn form(
+    parts: &Parts,
+    rooms: &Rooms,
+    (sealer, key): (&SecretSealer, &Credentials),
+    zone: String,
+) -> anyhow::Result<Operation> {
+    Ok(Operation::Form {
+        cluster: rooms.cluster(),
+        node: rooms.node(),
+        zone,
+        drives: rooms.dirs().iter().map(|dir| new_drive(dir)).collect(),
+        standard: Geometry::standard_for(rooms.dirs().len()),
+        access_key: key.access_key.clone(),
+        sealed_secret: ByteVec::from(sealer.seal(&key.access_key, &key.secret_key, &*parts.entropy)?),
+        voter: FIRST_VOTER,
+    })
+}
+
+fn decryptable_root_keys(rows: &impl RowSource, sealer: &SecretSealer) -> anyhow::Result<Vec<Credentials>> {
+    let mut roots = Vec::new();
+    AccessKeyRow::scan(rows, &[Table::AccessKey as u8], |id, row| {
+        roots.extend(row.root.then_some((id, row)));
+        ControlFlow::Continue(())
+    })?;
+    let mut known = Vec::new();
+    for (access_key, row) in roots {
+        match sealer.open(&access_key, &row.sealed_secret) {
+            Ok(secret) => known.push(Credentials { access_key, secret_key: secret.to_string() }),
+            Err(OpenError::Unfit { .. }) => {}
+            Err(error @ OpenError::Newer { .. }) => return Err(error.into()),
+        }
+    }
+    Ok(known)
+}

@@ -1,0 +1,101 @@
+//! How far a node is in its start: for the log, for clients that connect early, and for diagnostics without a quorum.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use cairn_core::{Clock, Drives};
+use cairn_gateway::SecretSealer;
+use cairn_metadata::MetadataNode;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::admin::Outlook;
+use crate::console;
+use crate::drives::local::OwnDrives;
+
+/// How often the phase is checked for a message.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A phase is reported when it has been seen this many times in a row, and again after every [`REPEAT_CHECKS`].
+const SLOW_CHECKS: u32 = 2;
+const REPEAT_CHECKS: u32 = 60;
+
+/// The phase of one start. It holds the node's log and drives open, so it must be dropped when the start ends.
+#[derive(Debug, Default)]
+pub struct Startup(Mutex<Phase>);
+
+/// What a starting node is waiting for.
+#[derive(Debug, Clone, Default)]
+pub enum Phase {
+    /// Its own drives and log.
+    #[default]
+    Opening,
+    /// A member id, which only a cluster with a quorum can assign.
+    Admission,
+    /// A leader, and the entries that it has missed.
+    Quorum(Arc<Opened>),
+}
+
+/// A node whose log is open and that does not serve yet.
+pub struct Opened {
+    /// Its log and rows.
+    pub node: MetadataNode,
+    /// Its connections to the other nodes.
+    pub outlook: Outlook,
+    /// The drives that it has connected to so far.
+    pub drives: Arc<Drives>,
+    /// Its own drives.
+    pub own: Arc<OwnDrives>,
+    /// Decrypts the secrets of access keys.
+    pub sealer: SecretSealer,
+    /// Time.
+    pub clock: Arc<dyn Clock>,
+}
+
+impl core::fmt::Debug for Opened {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.write_str("Opened(..)")
+    }
+}
+
+impl Phase {
+    /// Describes the phase. Unauthenticated clients see this text, so it names no node and no path.
+    pub fn message(&self) -> &'static str {
+        match self {
+            Self::Opening => "This node is starting: it is opening its drives and replaying its log.",
+            Self::Admission => {
+                "This node is starting without a usable log. Unless it is new, first check whether one of its drives is missing \
+                 or unmounted. It waits for the cluster to admit it, which needs a quorum of the existing \
+                 voters: if most of them have lost their drives, waiting does not help. Run `cairn status`."
+            }
+            Self::Quorum(_) => "This node is starting: it has no quorum yet, or is catching up. Run `cairn status`.",
+        }
+    }
+}
+
+impl Startup {
+    /// The current phase.
+    pub fn phase(&self) -> Phase {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Enters a phase.
+    pub fn enter(&self, phase: Phase) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = phase;
+    }
+
+    /// Prints each phase that takes long, until the handle is dropped. A task of its own, because opening drives blocks the caller.
+    pub fn print_slow_phases(self: Arc<Self>) -> AbortOnDropHandle<()> {
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            let (mut previous, mut checks) = ("", 0);
+            loop {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+                let message = self.phase().message();
+                checks = if message == previous { (checks + 1) % REPEAT_CHECKS } else { 1 };
+                previous = message;
+                if checks == SLOW_CHECKS {
+                    console::notice(message);
+                }
+            }
+        }))
+    }
+}
