@@ -1,0 +1,42 @@
+//! Request and response types, one module for each noun.
+
+/// Implements `Display` for a fieldless enum, using the name that it has in JSON.
+macro_rules! display_as_json {
+    ($name:ident) => {
+        impl core::fmt::Display for $name {
+            fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+                let name = serde_json::to_value(self).map_err(|_| core::fmt::Error)?;
+                f.pad(name.as_str().ok_or(core::fmt::Error)?)
+            }
+        }
+    };
+}
+
+pub mod audit;
+pub mod bucket;
+pub mod certificate;
+pub mod drain;
+pub mod drive;
+pub mod log;
+pub mod node;
+pub mod placement;
+pub mod profile;
+pub mod quarantine;
+pub mod quorum;
+pub mod raft;
+pub mod rebalance;
+pub mod repair;
+pub mod secret;
+pub mod status;
+pub mod unreadable;
+pub mod user;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The longest that a request with a `wait` parameter blocks. It is shorter than the client's timeout.
+pub const WAIT_SECONDS_MAX: u64 = 20;
+
+/// A request without parameters, or a response without content.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Empty {}

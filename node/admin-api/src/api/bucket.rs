@@ -1,0 +1,123 @@
+//! Bucket usage, quotas, and the limit on the number of buckets for each user.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use serde::Deserializer;
+
+/// Selects a page of buckets.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ListBucketsRequest {
+    /// The `next` value of the previous page.
+    pub after: Option<String>,
+}
+
+/// A page of buckets, ordered by name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BucketPage {
+    /// The buckets.
+    pub buckets: Vec<Bucket>,
+    /// The `after` value for the next page; null on the last page.
+    pub next: Option<String>,
+}
+
+/// A bucket and its usage.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Bucket {
+    /// The bucket name.
+    pub name: String,
+    /// The bucket id. Unlike names, ids are never reused.
+    pub id: String,
+    /// The creation time, in milliseconds since the Unix epoch.
+    pub created_ms: u64,
+    /// The user id of the owner.
+    pub owner: String,
+    /// `off`, `enabled` or `suspended`.
+    pub versioning: String,
+    /// Whether Object Lock is enabled.
+    pub object_lock: bool,
+    /// The number of keys whose latest version is not a delete marker.
+    pub objects: u64,
+    /// The number of versions, including delete markers.
+    pub versions: u64,
+    /// The total size of all versions.
+    pub bytes: u64,
+    /// The number of multipart uploads in progress.
+    pub uploads: u64,
+    /// The number of their parts.
+    pub upload_parts: u64,
+    /// The size quota, which also counts the parts of uploads in progress.
+    pub quota_bytes: Option<u64>,
+    /// The quota on the number of versions, delete markers, uploads and parts.
+    pub quota_objects: Option<u64>,
+}
+
+/// Changes the quotas of a bucket. An omitted quota is unchanged, and null removes a quota.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetQuotaRequest {
+    /// The bucket name.
+    pub bucket: String,
+    /// The size quota.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub bytes: Option<Option<u64>>,
+    /// The object quota.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub objects: Option<Option<u64>>,
+}
+
+/// Selects a bucket limit.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BucketLimitRequest {
+    /// An access key; by default, the limit for all users without their own.
+    pub user: Option<String>,
+}
+
+/// Changes a bucket limit.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetBucketLimitRequest {
+    /// An access key; by default, the limit for all users without their own.
+    pub user: Option<String>,
+    /// The limit, or null to restore the default. It must not be omitted.
+    #[serde(deserialize_with = "Option::deserialize")]
+    pub max: Option<u64>,
+}
+
+/// How many buckets a user may own.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BucketLimit {
+    /// The access key; null for the limit of all users without their own.
+    pub user: Option<String>,
+    /// How many buckets the user owns.
+    pub buckets: Option<u64>,
+    /// The limit that applies.
+    pub limit: u64,
+    /// Whether the limit is inherited instead of set at this level.
+    pub inherited: bool,
+}
+
+/// Distinguishes a field that is null from one that is omitted.
+fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<u64>>, D::Error> {
+    Option::deserialize(deserializer).map(Some)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn omitted_quota_is_unchanged_and_null_removes_it() {
+        let parse =
+            |text| serde_json::from_str::<SetQuotaRequest>(text).map(|request| (request.bytes, request.objects));
+        assert_eq!(parse(r#"{"bucket": "a", "bytes": 5, "objects": null}"#).unwrap(), (Some(Some(5)), Some(None)));
+        assert_eq!(parse(r#"{"bucket": "a"}"#).unwrap(), (None, None));
+        assert!(parse(r#"{"bucket": "a", "bytes": -1}"#).is_err() && parse(r#"{"bucket": "a", "bytes": ""}"#).is_err());
+    }
+
+    #[test]
+    fn bucket_limit_is_not_reset_by_omission() {
+        assert!(serde_json::from_str::<SetBucketLimitRequest>("{}").is_err());
+        assert_eq!(serde_json::from_str::<SetBucketLimitRequest>(r#"{"max": null}"#).unwrap().max, None);
+    }
+}

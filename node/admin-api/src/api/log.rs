@@ -1,0 +1,84 @@
+//! The operation log as a list of changes, with the time, principal and outcome of each.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Selects a page of the log.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LogRequest {
+    /// The first log index; by default, the last 100 entries.
+    pub from: Option<u64>,
+    /// Only changes to the bucket with this name or id.
+    pub bucket: Option<String>,
+    /// How many seconds to wait if there is no entry at `from` yet; at most 20.
+    #[serde(default)]
+    pub wait: u64,
+}
+
+/// The changes of up to 1 MiB of log entries, or of a single larger entry.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LogPage {
+    /// The first index of this page. It is later than requested if the log has been truncated.
+    pub from: u64,
+    /// The first index of the next page.
+    pub next: u64,
+    /// The last index that the reporting node has applied.
+    pub applied: u64,
+    /// The changes, in log order.
+    pub changes: Vec<LogChange>,
+}
+
+/// One operation in the log.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LogChange {
+    /// The index of its log entry.
+    pub index: u64,
+    /// Its position within that entry.
+    pub ordinal: u32,
+    /// The leader's wall clock time, such as `2026-11-21T12:00:00.000Z`; null for Raft's own entries.
+    pub time: Option<String>,
+    /// The Raft term.
+    pub term: u64,
+    /// The access key of the request, or `anonymous`; null for internal operations.
+    pub access_key: Option<String>,
+    /// The gateway or repair session that proposed it.
+    pub session: Option<String>,
+    /// The kind and node of that session, while the session exists.
+    pub role: Option<String>,
+    /// The name of the operation.
+    pub operation: String,
+    /// The bucket name, if it is still known.
+    pub bucket: Option<String>,
+    /// The bucket id.
+    pub bucket_id: Option<String>,
+    /// The object key.
+    pub object: Option<String>,
+    /// Further arguments, as `name=value` pairs.
+    pub detail: String,
+    /// Whether it took effect.
+    pub outcome: LogOutcome,
+    /// Why it was refused.
+    pub refusal: Option<String>,
+}
+
+/// The outcome of an operation.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum LogOutcome {
+    /// It took effect.
+    #[default]
+    Done,
+    /// It changed nothing.
+    Refused,
+    /// It is older than the outcomes that the reporting node retains.
+    Unknown,
+}
+
+display_as_json!(LogOutcome);
+
+/// Whether a string could be the name or id of a bucket.
+pub fn is_bucket_filter(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
+    !text.is_empty() && text.len() <= 255 && text.bytes().all(is_allowed)
+}

@@ -1,0 +1,160 @@
+//! Nodes: state, health checks, zones and removal. Requests name a node by its address, its S3 address, its id or a
+//! unique prefix of the id.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::certificate::CertificateExpiry;
+
+/// One node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Node {
+    /// The node id.
+    pub id: String,
+    /// Its liveness, as seen by the reporting node.
+    pub liveness: Liveness,
+    /// The address that other nodes connect to, if known.
+    pub address: Option<String>,
+    /// Its S3 endpoint, if known.
+    pub s3: Option<String>,
+    /// Its failure domain; empty if none is set.
+    pub zone: String,
+    /// Its Raft member id.
+    pub member: Option<u64>,
+    /// Whether it is a Raft voter.
+    pub is_voter: bool,
+    /// Whether it is the Raft leader.
+    pub is_leader: bool,
+    /// The last log index known to be replicated to it. Only the leader reports this.
+    pub matched_index: Option<u64>,
+    /// The number of its drives.
+    pub drives: usize,
+}
+
+/// Whether a node responds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Liveness {
+    /// It is running.
+    #[default]
+    Alive,
+    /// Its process responds, but is starting or stopping.
+    NotReady,
+    /// Gossip still lists it as alive, but it did not respond to a probe.
+    Unreachable,
+    /// Its heartbeats have stopped recently.
+    Suspect,
+    /// The failure detector has declared it dead.
+    Dead,
+}
+
+display_as_json!(Liveness);
+
+/// The result of probing one node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeCheck {
+    /// The node id.
+    pub node: String,
+    /// The address that other nodes connect to.
+    pub address: Option<String>,
+    /// Its release; null if it did not respond.
+    pub version: Option<String>,
+    /// How far its wall clock is ahead of the reporting node's, in milliseconds.
+    pub clock_offset_ms: Option<i64>,
+    /// Why it did not respond.
+    pub problem: Option<String>,
+    /// Why its S3 endpoint is unreachable; null if it is reachable or the node has none.
+    pub s3_problem: Option<String>,
+    /// Whether it uses TLS with other nodes; null if it did not respond.
+    pub tls: Option<PeerTls>,
+    /// When its certificates expire.
+    pub certificates: CertificateExpiry,
+}
+
+/// Whether a node uses TLS for connections to other nodes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum PeerTls {
+    /// TLS is not configured.
+    #[default]
+    Never,
+    /// It uses TLS with nodes that support it, and also accepts plaintext.
+    Mixed,
+    /// It requires TLS.
+    Always,
+}
+
+display_as_json!(PeerTls);
+
+/// Selects the node to check.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CanStopRequest {
+    /// The node.
+    pub node: String,
+}
+
+/// Whether a node can be stopped without an outage.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CanStop {
+    /// The node id.
+    pub node: String,
+    /// Its address, or else its id.
+    pub name: String,
+    /// Whether all data stays readable and writable without it.
+    pub safe: bool,
+    /// Why it is not safe; empty if it is.
+    pub reasons: Vec<String>,
+}
+
+/// Selects the node to remove.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemoveNodeRequest {
+    /// The node.
+    pub node: String,
+    /// Declare its drives lost now, without waiting for the grace period.
+    #[serde(default)]
+    pub gone: bool,
+}
+
+/// The progress of a node's removal.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeRemoval {
+    /// The node id.
+    pub node: String,
+    /// Its address, or else its id.
+    pub name: String,
+    /// Whether the removal is complete.
+    pub removed: bool,
+    /// Chunks of its drives that must still be rebuilt elsewhere.
+    pub chunks_left: u64,
+}
+
+/// Assigns a node to a zone.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetZoneRequest {
+    /// The node.
+    pub node: String,
+    /// The zone name, at most 64 bytes.
+    pub zone: String,
+}
+
+impl Node {
+    /// Whether its liveness is `alive`.
+    pub fn is_alive(&self) -> bool {
+        self.liveness == Liveness::Alive
+    }
+
+    /// Its name in messages: the address, or else the id.
+    pub fn name(&self) -> &str {
+        self.address.as_deref().unwrap_or(&self.id)
+    }
+}
+
+impl NodeCheck {
+    /// The node's address, or else its id.
+    pub fn name(&self) -> &str {
+        self.address.as_deref().unwrap_or(&self.node)
+    }
+}

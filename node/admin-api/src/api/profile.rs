@@ -1,0 +1,101 @@
+//! Storage profiles: the geometry of each storage class, and the default class of each bucket.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// All profiles and the buckets that use them.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Profiles {
+    /// The profiles.
+    pub profiles: Vec<Profile>,
+    /// The buckets that have been assigned a default storage class.
+    pub buckets: Vec<BucketProfile>,
+    /// The recommended STANDARD geometry for the current number of drives, if it differs from the current one.
+    pub proposed: Option<String>,
+}
+
+/// One profile.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Profile {
+    /// The storage class.
+    pub class: String,
+    /// The numbers of data and parity chunks, such as `4+2`.
+    pub geometry: String,
+    /// How many drives can fail without data loss.
+    pub survives: usize,
+    /// The ratio of stored bytes to object bytes.
+    pub overhead: f64,
+}
+
+/// The default storage class of a bucket.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BucketProfile {
+    /// The bucket name.
+    pub bucket: String,
+    /// The storage class.
+    pub class: String,
+    /// Whether all existing objects have been re-encoded.
+    pub reencoded: bool,
+}
+
+/// Adds a profile or changes its geometry.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PutProfileRequest {
+    /// The storage class.
+    pub class: String,
+    /// The geometry, such as `4+2`.
+    pub geometry: String,
+    /// Confirms a change that tolerates fewer failures.
+    #[serde(default)]
+    pub allow_lower_redundancy: bool,
+}
+
+/// Selects a bucket and its new storage class.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ProfilePlanRequest {
+    /// The bucket name.
+    pub bucket: String,
+    /// The storage class.
+    pub class: String,
+}
+
+/// Assigns a storage class to a bucket and re-encodes its objects.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ApplyProfileRequest {
+    /// The bucket name.
+    pub bucket: String,
+    /// The storage class.
+    pub class: String,
+    /// Confirms a class that tolerates fewer failures than STANDARD.
+    #[serde(default)]
+    pub allow_lower_redundancy: bool,
+}
+
+/// The cost of re-encoding a bucket.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ProfilePlan {
+    /// The bucket name.
+    pub bucket: String,
+    /// The new storage class.
+    pub class: String,
+    /// Its geometry.
+    pub geometry: String,
+    /// The current storage class and geometry.
+    pub current: String,
+    /// The most that will be read: the size of all versions.
+    pub bytes: u64,
+    /// The space that the re-encoded data needs. The old data is reclaimed about ten minutes later.
+    pub written_bytes: u64,
+    /// The free space of all active drives.
+    pub free_bytes: u64,
+    /// How many drives can fail once an object has been re-encoded.
+    pub survives: usize,
+    /// Whether that is fewer than for STANDARD.
+    pub lowers_redundancy: bool,
+    /// The estimated duration on an idle cluster.
+    pub seconds: u64,
+    /// Why the change is not possible.
+    pub refused: Option<String>,
+}

@@ -1,0 +1,124 @@
+//! Raft membership, replication progress and leadership.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// One member's view of the Raft group.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RaftStatus {
+    /// The id of the reporting member.
+    pub member: u64,
+    /// The id of the leader, if known.
+    pub leader: Option<u64>,
+    /// The current term.
+    pub term: u64,
+    /// The last index in its log.
+    pub last_index: u64,
+    /// The last applied index.
+    pub applied_index: u64,
+    /// The index of the last checkpoint.
+    pub checkpoint_index: u64,
+    /// The last index that has been purged from the log.
+    pub purged_index: u64,
+    /// The state machine version. It is raised once all members support a later one.
+    pub state_machine_version: u8,
+    /// How far the quorum-confirmed time, by which object locks expire, is behind the wall clock.
+    pub lock_clock_lag_ms: u64,
+    /// A hash of all applied changes. Members with the same applied index must have the same hash.
+    pub state_hash: String,
+    /// All known members.
+    pub members: Vec<RaftMember>,
+}
+
+/// One member of the Raft group. Only the leader reports replication progress.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RaftMember {
+    /// The member id. Ids are never reused.
+    pub member: u64,
+    /// The node id.
+    pub node: String,
+    /// The address of the node, if known.
+    pub address: Option<String>,
+    /// Its role.
+    pub role: RaftRole,
+    /// The last index known to be replicated to it.
+    pub matched_index: Option<u64>,
+    /// The number of entries that it lacks.
+    pub lag: Option<u64>,
+    /// Milliseconds since its last response to the leader.
+    pub last_contact_ms: Option<u64>,
+    /// Whether its state hash differed from the leader's at the same index.
+    pub diverged: bool,
+    /// Whether an operator has excluded its node from voting.
+    pub excluded_from_voting: bool,
+}
+
+/// The role of a Raft member.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum RaftRole {
+    /// It replicates the log without voting.
+    #[default]
+    Learner,
+    /// It votes.
+    Voter,
+    /// It is the leader.
+    Leader,
+}
+
+display_as_json!(RaftRole);
+
+/// A change of membership or leadership.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "action", rename_all = "snake_case", deny_unknown_fields)]
+pub enum RaftCommand {
+    /// Transfers leadership to a voter. Must be sent to the leader.
+    TransferLeadership {
+        /// The member id.
+        member: u64,
+    },
+    /// Promotes a learner to voter once it has caught up.
+    AddVoter {
+        /// The member id.
+        member: u64,
+    },
+    /// Excludes the member's node from voting until it is added again.
+    RemoveVoter {
+        /// The member id.
+        member: u64,
+        /// Proceed even if no other node can replace it.
+        #[serde(default)]
+        allow_fewer_voters: bool,
+    },
+    /// Confirms that the wall clock of the only voter is correct, so that object locks expire by it.
+    ConfirmClock,
+}
+
+/// An argument does not identify exactly one member.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FindMemberError {
+    /// No member matches.
+    #[error("no member matches {0:?}: `cairn raft status` lists them")]
+    Unknown(String),
+    /// Several members match.
+    #[error("{0} matches several members; use one of the ids {1:?}")]
+    Ambiguous(String, Vec<u64>),
+}
+
+impl RaftStatus {
+    /// Whether the reporting member is the leader.
+    pub fn is_leader(&self) -> bool {
+        self.leader == Some(self.member)
+    }
+
+    /// Finds a member by its id, or by the address or id of its node.
+    pub fn find(&self, name: &str) -> Result<u64, FindMemberError> {
+        let is_match = |member: &&RaftMember| member.node == name || member.address.as_deref() == Some(name);
+        let found: Vec<u64> = self.members.iter().filter(is_match).map(|member| member.member).collect();
+        match (&found[..], name.parse()) {
+            (&[member], _) | (&[], Ok(member)) => Ok(member),
+            ([], Err(_)) => Err(FindMemberError::Unknown(name.to_owned())),
+            _ => Err(FindMemberError::Ambiguous(name.to_owned(), found)),
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! The repair daemon: progress and control.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The progress of the repair daemon. Counters start at zero when the daemon starts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RepairStatus {
+    /// Chunks that the current plan has yet to rebuild.
+    pub chunks_planned: u64,
+    /// Chunks that cannot be rebuilt because no drive is available.
+    pub waiting_for_a_drive: u64,
+    /// Stripes that the current plan has yet to re-encode.
+    pub stripes_planned: u64,
+    /// Stripes re-encoded for a different number of drives.
+    pub stripes_reencoded: u64,
+    /// Why the drives of dead nodes are not being declared lost.
+    pub hold_reason: Option<String>,
+    /// Chunks rebuilt.
+    pub chunks_rebuilt: u64,
+    /// Their size.
+    pub bytes_rebuilt: u64,
+    /// Inline objects moved into stripes.
+    pub objects_packed: u64,
+    /// Sparse or small stripes that were compacted.
+    pub stripes_compacted: u64,
+    /// The space that compaction reclaimed.
+    pub bytes_compacted: u64,
+    /// Chunks deleted by garbage collection.
+    pub chunks_collected: u64,
+    /// Orphaned chunks marked as garbage.
+    pub orphans_marked: u64,
+    /// Failed steps. Each is retried.
+    pub failures: u64,
+    /// The error of the last failed step.
+    pub last_failure: Option<String>,
+    /// The progress of each job.
+    pub jobs: Vec<Job>,
+    /// The id of the repair coordinator, if there is one.
+    pub node: Option<String>,
+    /// Whether an operator has paused repair.
+    pub paused: bool,
+    /// Whether a rebalance is in progress.
+    pub rebalancing: bool,
+    /// The rate limits.
+    pub throttle: Throttle,
+}
+
+/// The kinds of background jobs, most urgent first.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum JobKind {
+    /// Rebuilds missing chunks.
+    #[default]
+    Rebuild,
+    /// Re-encodes stripes for a different number of drives.
+    Recode,
+    /// Moves chunks off draining drives.
+    Drain,
+    /// Moves chunks to the drives that the placement ring selects.
+    Rebalance,
+    /// Re-encodes buckets whose profile has changed. Its counts are versions, not chunks.
+    Profile,
+    /// Rewrites the live data of sparse or small stripes into full ones.
+    Compact,
+    /// Moves inline objects into stripes.
+    Pack,
+    /// Garbage collection.
+    Collect,
+}
+
+display_as_json!(JobKind);
+
+/// The progress of one background job.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Job {
+    /// The job.
+    pub kind: JobKind,
+    /// Chunks processed since this daemon became the coordinator.
+    pub chunks_done: u64,
+    /// Their size.
+    pub bytes_done: u64,
+    /// Chunks remaining.
+    pub chunks_left: u64,
+    /// Their size.
+    pub bytes_left: u64,
+    /// The rate over the last minute; null if there was no progress.
+    pub bytes_per_second: Option<u64>,
+    /// The remaining time at that rate.
+    pub seconds_left: Option<u64>,
+    /// Why the job is not progressing.
+    pub blocked_by: Option<String>,
+}
+
+/// The rate limits of background data movement.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Throttle {
+    /// The limit set by an operator.
+    pub bytes_per_second_max: Option<u64>,
+    /// Whether the rate adapts to client latency.
+    pub automatic: bool,
+    /// The current adaptive limit.
+    pub bytes_per_second_now: Option<u64>,
+    /// Recent client latency during data movement, as a percentage of the usual latency.
+    pub client_latency_percent: Option<u64>,
+}
+
+/// A command for the repair daemon.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "action", rename_all = "snake_case", deny_unknown_fields)]
+pub enum RepairCommand {
+    /// Pauses data movement.
+    Pause,
+    /// Resumes data movement.
+    Resume,
+    /// Starts a reconciliation scan now.
+    Run,
+    /// Sets the rate limits.
+    Throttle {
+        /// The fixed limit; null or zero for none.
+        bytes_per_second: Option<u64>,
+        /// Whether the rate also adapts to client latency.
+        automatic: bool,
+    },
+    /// Starts a rebalance.
+    StartRebalance,
+    /// Stops a rebalance.
+    StopRebalance,
+}

@@ -1,0 +1,257 @@
+//! The cluster status: redundancy of data and metadata, capacity and usage. A value that is not known yet counts as not
+//! redundant.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{drive::Drive, node::Node, quarantine::Quarantine, repair::RepairStatus};
+
+/// The state of the whole cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ClusterStatus {
+    /// The release of the reporting node.
+    pub version: String,
+    /// The wall clock time of the report, in milliseconds since the Unix epoch.
+    pub as_of_ms: u64,
+    /// The cluster id.
+    pub cluster: String,
+    /// Whether every stripe tolerates as many drive failures as it has parity chunks.
+    pub fully_redundant: bool,
+    /// Why the cluster is not fully redundant; empty if it is.
+    pub reasons: Vec<String>,
+    /// Matters that need attention but do not affect redundancy, such as expiring certificates.
+    pub advice: Vec<String>,
+    /// The number of access keys that were encrypted with another cluster secret and are rejected.
+    pub undecryptable_access_keys: u64,
+    /// How full the drives are.
+    pub capacity: Capacity,
+    /// The geometry of the STANDARD storage class, such as `4+2`.
+    pub standard: String,
+    /// The redundancy of the stripes.
+    pub data: DataRedundancy,
+    /// The objects with reduced redundancy.
+    pub degraded: DegradedObjects,
+    /// The redundancy of the metadata.
+    pub metadata: MetadataRedundancy,
+    /// Totals over all buckets.
+    pub stored: Usage,
+    /// All registered nodes.
+    pub nodes: Vec<Node>,
+    /// All drives that have not been removed.
+    pub drives: Vec<Drive>,
+    /// The progress of the repair daemon.
+    pub repair: RepairStatus,
+    /// Chunks that are retained because the metadata may have been rolled back.
+    pub quarantine: Quarantine,
+}
+
+/// The redundancy of the stripes, as of the last reconciliation scan.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DataRedundancy {
+    /// How many more drives can fail without data loss; 255 without any stripe. Null if data is already unreadable or
+    /// the first scan has not finished.
+    pub survives_drives: Option<u8>,
+    /// The same for nodes; null if unknown or if there is no data.
+    pub survives_nodes: Option<u8>,
+    /// The same for zones; null if there is only one.
+    pub survives_zones: Option<u8>,
+    /// The number of stripes.
+    pub stripes: u64,
+    /// The number of stripes, keyed by how many more failures they tolerate.
+    pub stripes_by_margin: BTreeMap<u8, u64>,
+    /// Stripes that tolerate fewer failures than their geometry provides for.
+    pub stripes_degraded: u64,
+    /// Stripes that have too few chunks to be read.
+    pub stripes_lost: u64,
+    /// Stripes that cannot be read until unreachable drives return.
+    pub stripes_unreachable: u64,
+    /// Stripes that have fewer data chunks than their profile specifies, but all of its parity.
+    pub stripes_narrow: u64,
+    /// Stripes that will be re-encoded, now or once the set of drives is stable.
+    pub stripes_to_reencode: u64,
+    /// Stripes that cannot be repaired until a drive or free space is added.
+    pub stripes_needing_a_drive: u64,
+    /// Chunks that are missing.
+    pub chunks_missing: u64,
+    /// Chunks on unreachable drives.
+    pub chunks_unreachable: u64,
+    /// The log index of the scan; null until the first scan has finished.
+    pub as_of_index: Option<u64>,
+}
+
+/// The redundancy of the metadata. The fields about log drives describe the reporting node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MetadataRedundancy {
+    /// How many more drives can fail without loss of metadata.
+    pub survives_drives: u8,
+    /// How many more nodes can fail before the quorum is lost.
+    pub survives_nodes: u8,
+    /// The same for zones; null if there is only one.
+    pub survives_zones: Option<u8>,
+    /// The number of voters.
+    pub voters: usize,
+    /// The number of voters that the cluster should have.
+    pub voters_target: usize,
+    /// The node id of the Raft leader, if known.
+    pub leader: Option<String>,
+    /// On how many drives a log entry is synced before it is acknowledged.
+    pub copies: u8,
+    /// The ids of the drives that the operation log may use.
+    pub log_drives: Vec<String>,
+    /// The drives that the operation log has stopped using since the node started, by id.
+    pub excluded_drives: BTreeMap<String, ExcludedDrive>,
+    /// Parts of the operation log that have too few copies and are being re-replicated.
+    pub under_replicated_parts: u64,
+    /// The last applied log index.
+    pub applied_index: u64,
+    /// The log index of the last checkpoint.
+    pub checkpoint_index: u64,
+}
+
+/// Why the operation log stopped using a drive.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ExcludedDrive {
+    /// The error.
+    pub reason: String,
+    /// Whether the cause was a lack of space.
+    pub out_of_space: bool,
+}
+
+/// Totals over all buckets.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Usage {
+    /// The number of buckets.
+    pub buckets: u64,
+    /// The number of objects, excluding delete markers.
+    pub objects: u64,
+    /// The number of versions, including delete markers.
+    pub versions: u64,
+    /// The total size of all versions.
+    pub bytes: u64,
+    /// The size of small objects that are stored inline until they are packed into a stripe.
+    pub bytes_in_metadata: u64,
+    /// The number of buckets with a quota.
+    pub quotas: u64,
+    /// The number of buckets that have used at least 90% of their quota.
+    pub quotas_nearly_full: u64,
+}
+
+/// How full the cluster is.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Capacity {
+    /// The state of the fullest drive; also `full` while `full_nodes` is not empty.
+    pub state: Fullness,
+    /// Whether too few drives have space for a new stripe.
+    pub data_refused: bool,
+    /// The nodes whose metadata drives are full. While there is one, all writes except deletes are refused.
+    pub full_nodes: Vec<String>,
+    /// The active, reachable drives, fullest first.
+    pub drives: Vec<DriveCapacity>,
+}
+
+/// How full a drive or the cluster is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Fullness {
+    /// There is enough free space.
+    #[default]
+    Normal,
+    /// Space is low, but writes are accepted.
+    NearlyFull,
+    /// New data is refused.
+    Full,
+}
+
+display_as_json!(Fullness);
+
+/// How full one drive is.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DriveCapacity {
+    /// The drive id.
+    pub id: String,
+    /// The path, prefixed in a cluster with the node's address.
+    pub name: String,
+    /// How full it is.
+    pub state: Fullness,
+    /// The share of its filesystem that is not available for data.
+    pub used_percent: u8,
+    /// The space available for data.
+    pub free_bytes: u64,
+}
+
+/// Objects by redundancy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DegradedObjects {
+    /// When redundancy was first reduced, in milliseconds since the Unix epoch; null while nothing is degraded.
+    pub since_ms: Option<u64>,
+    /// The log index of the count; null until the first count has finished.
+    pub counted_at_index: Option<u64>,
+    /// Whether the counts are lower bounds, because too many chunks are unavailable to track individually.
+    pub truncated: bool,
+    /// The counts over all buckets.
+    pub total: RedundancyCounts,
+    /// The buckets with degraded objects, worst first.
+    pub buckets: Vec<DegradedBucket>,
+    /// The number of such buckets that are not listed.
+    pub more_buckets: usize,
+}
+
+/// A bucket with degraded objects.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DegradedBucket {
+    /// The bucket name.
+    pub name: String,
+    /// Its objects by redundancy.
+    pub counts: RedundancyCounts,
+}
+
+/// Object versions by redundancy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RedundancyCounts {
+    /// Fully redundant.
+    pub healthy: ObjectCount,
+    /// Degraded but readable, keyed by how many more failures they tolerate.
+    pub by_margin: BTreeMap<u8, ObjectCount>,
+    /// Unreadable until unreachable drives return.
+    pub unreachable: ObjectCount,
+    /// Permanently unreadable.
+    pub lost: ObjectCount,
+}
+
+/// The size of a set of object versions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ObjectCount {
+    /// Latest versions that are not delete markers.
+    pub objects: u64,
+    /// All versions, including delete markers.
+    pub versions: u64,
+    /// Their total size.
+    pub bytes: u64,
+}
+
+impl Capacity {
+    /// Whether an operator must free or add space.
+    pub fn is_full(&self) -> bool {
+        self.state == Fullness::Full
+    }
+}
+
+impl RedundancyCounts {
+    /// Whether any version is less than fully redundant.
+    pub fn is_degraded(&self) -> bool {
+        !self.by_margin.is_empty() || self.unreachable.versions + self.lost.versions > 0
+    }
+}
+
+/// What to do about access keys that cannot be decrypted, if there are any.
+pub fn undecryptable_keys_advice(count: u64) -> Option<String> {
+    let keys = if count == 1 { "key" } else { "keys" };
+    (count > 0).then(|| {
+        format!(
+            "{count} access {keys} cannot be decrypted: restore the previous cluster.json and restart, or reissue or remove \
+             the {keys} (docs/operations/keys.md)"
+        )
+    })
+}

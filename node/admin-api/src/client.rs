@@ -1,0 +1,314 @@
+//! The typed client: encodes and signs a request, sends it to one of several nodes, and decodes the response.
+
+mod failover;
+pub mod signature;
+mod trust;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_core::{Clock, WallTime};
+use http::{Method, StatusCode, Uri, header};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper_util::rt::TokioExecutor;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+pub use self::failover::Failover;
+pub use self::trust::{Trust, TrustError};
+use crate::api::quorum::NoQuorumReport;
+use crate::endpoints::{Endpoint, Input, PREFIX, Route};
+use crate::{ApiError, ErrorCode};
+
+/// The largest response that is read.
+const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The characters that SigV4 percent-encodes in a path.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
+
+/// A node and the root key for it.
+#[derive(Clone)]
+pub struct Target {
+    /// Its S3 endpoint, such as `http://127.0.0.1:9000`.
+    pub endpoint: String,
+    /// The access key.
+    pub access_key: String,
+    /// The secret key.
+    pub secret_key: String,
+    /// How its certificate is verified, if the endpoint uses TLS.
+    pub trust: Trust,
+}
+
+impl core::fmt::Debug for Target {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.debug_struct("Target").field("endpoint", &self.endpoint).finish_non_exhaustive()
+    }
+}
+
+/// Why a call failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientError {
+    /// The trusted certificates cannot be loaded.
+    #[error(transparent)]
+    Trust(#[from] TrustError),
+    /// The endpoint is not an HTTP URL.
+    #[error("{0} is not an address such as http://127.0.0.1:9000")]
+    InvalidEndpoint(String),
+    /// The request cannot be encoded, or the response cannot be decoded.
+    #[error("invalid JSON in the request or response: {0}")]
+    Json(#[from] serde_json::Error),
+    /// There was no response. A change may still have taken effect.
+    #[error("no response from {endpoint}: {reason}")]
+    Unreachable {
+        /// The endpoints that were tried.
+        endpoint: String,
+        /// The transport error.
+        reason: String,
+    },
+    /// The node has no quorum, and reports its local state.
+    #[error("{}", .0.message)]
+    NoQuorum(Box<NoQuorumReport>),
+    /// The admin API returned an error.
+    #[error(transparent)]
+    Api(ApiError),
+    /// The request failed before it reached the admin API, for example during authentication.
+    #[error("{endpoint} returned {status}: {message}")]
+    Http {
+        /// The endpoint.
+        endpoint: String,
+        /// The HTTP status.
+        status: u16,
+        /// The message of the S3 error, or else the start of the body.
+        message: String,
+    },
+}
+
+impl ClientError {
+    /// Whether another node may succeed. A node that reaches a majority but no leader may just have been removed from the voters.
+    pub fn should_try_another_node(&self) -> bool {
+        match self {
+            Self::Unreachable { .. } | Self::Http { status: 500.., .. } => true,
+            Self::Api(error) => error.code.status().is_server_error(),
+            Self::NoQuorum(report) => !report.quorum.is_lost(),
+            _ => false,
+        }
+    }
+
+    fn from_response(endpoint: &str, status: StatusCode, body: &[u8]) -> Self {
+        match serde_json::from_slice::<ApiError>(body) {
+            Ok(error) if error.code == ErrorCode::NoQuorum => {
+                serde_json::from_slice(body).map_or(Self::Api(error), Self::NoQuorum)
+            }
+            Ok(error) => Self::Api(error),
+            Err(_) => {
+                let text = String::from_utf8_lossy(&body[..body.len().min(512)]);
+                let message = text.split_once("<Message>").and_then(|(_, rest)| Some(rest.split_once("</Message>")?.0));
+                let message = message.unwrap_or(&text).to_owned();
+                Self::Http { endpoint: endpoint.trim_end_matches('/').to_owned(), status: status.as_u16(), message }
+            }
+        }
+    }
+}
+
+/// A client for one cluster.
+#[derive(Debug, Clone)]
+pub struct Client {
+    targets: Vec<Target>,
+    clock: Arc<dyn Clock>,
+}
+
+impl Client {
+    /// A client for these nodes, in order of preference. The clock dates the signatures.
+    pub fn new(targets: Vec<Target>, clock: Arc<dyn Clock>) -> Self {
+        Self { targets, clock }
+    }
+
+    /// The nodes, in order of preference.
+    pub fn targets(&self) -> &[Target] {
+        &self.targets
+    }
+
+    /// Calls an endpoint on each responsive node in turn, until one returns something other than a server error.
+    pub async fn call<Q: Serialize, R: DeserializeOwned>(
+        &self,
+        endpoint: Endpoint<Q, R>,
+        request: &Q,
+    ) -> Result<R, ClientError> {
+        Ok(self.call_any(endpoint, request).await?.1)
+    }
+
+    /// Like [`Self::call`], and also returns the node that responded.
+    pub async fn call_any<Q: Serialize, R: DeserializeOwned>(
+        &self,
+        endpoint: Endpoint<Q, R>,
+        request: &Q,
+    ) -> Result<(&Target, R), ClientError> {
+        let request = HttpRequest::encode(endpoint.route, serde_json::to_value(request)?);
+        let (target, body) = Box::pin(self.send_any(&request)).await?;
+        Ok((target, serde_json::from_slice(&body)?))
+    }
+
+    /// Calls an endpoint on one node, without failover.
+    pub async fn call_target<Q: Serialize, R: DeserializeOwned>(
+        &self,
+        target: &Target,
+        endpoint: Endpoint<Q, R>,
+        request: &Q,
+    ) -> Result<R, ClientError> {
+        let request = HttpRequest::encode(endpoint.route, serde_json::to_value(request)?);
+        Ok(serde_json::from_slice(&Box::pin(self.send(target, &request)).await?)?)
+    }
+
+    async fn send_any(&self, request: &HttpRequest) -> Result<(&Target, Bytes), ClientError> {
+        let (mut failover, mut last) = (Failover::new(&self.targets), None);
+        loop {
+            let target = match failover.next().await {
+                Ok(target) => target,
+                Err(error) => return Err(last.unwrap_or(error)),
+            };
+            match self.send(target, request).await {
+                Err(error) if error.should_try_another_node() => last = Some(more_informative(last, error)),
+                response => return Ok((target, response?)),
+            }
+        }
+    }
+
+    async fn send(&self, target: &Target, request: &HttpRequest) -> Result<Bytes, ClientError> {
+        match request.send(target, Some(self.clock.wall())).await? {
+            (StatusCode::NO_CONTENT, _) => Ok(Bytes::from_static(b"{}")),
+            (status, body) if status.is_success() => Ok(body),
+            (status, body) => Err(ClientError::from_response(&target.endpoint, status, &body)),
+        }
+    }
+}
+
+/// Chooses the error to report: a no-quorum report over an error response, and that over no response.
+fn more_informative(earlier: Option<ClientError>, later: ClientError) -> ClientError {
+    match (earlier, later) {
+        (Some(earlier @ ClientError::NoQuorum(_)), _) | (Some(earlier), ClientError::Unreachable { .. }) => earlier,
+        (_, later) => later,
+    }
+}
+
+/// An encoded request.
+#[derive(Debug, Default)]
+struct HttpRequest {
+    method: Method,
+    path: String,
+    query: String,
+    body: Bytes,
+    timeout: Duration,
+}
+
+impl HttpRequest {
+    fn encode(route: &Route, fields: Value) -> Self {
+        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let path = format!("{PREFIX}{}", route.path);
+        let mut request = Self { method: route.method.clone(), path, timeout: route.timeout, ..Self::default() };
+        match route.input() {
+            Input::Path { prefix, name } => {
+                request.path = format!("{PREFIX}{prefix}{}", utf8_percent_encode(&text(&fields[name]), ESCAPED));
+            }
+            Input::Query => {
+                let fields = fields.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
+                let pairs = fields
+                    .map(|(name, value)| format!("{name}={}", utf8_percent_encode(&text(value), NON_ALPHANUMERIC)));
+                request.query = pairs.collect::<Vec<_>>().join("&");
+            }
+            Input::Body => request.body = fields.to_string().into(),
+        }
+        request
+    }
+
+    /// Sends the request, signed if a time is given.
+    async fn send(&self, target: &Target, signed_at: Option<WallTime>) -> Result<(StatusCode, Bytes), ClientError> {
+        let Self { method, path, query, body, timeout } = self;
+        let endpoint = target.endpoint.trim_end_matches('/');
+        let invalid = || ClientError::InvalidEndpoint(endpoint.to_owned());
+        let separator = if query.is_empty() { "" } else { "?" };
+        let uri: Uri = format!("{endpoint}{path}{separator}{query}").parse().map_err(|_| invalid())?;
+        let tls = match uri.scheme_str() {
+            Some("https") => target.trust.config()?,
+            // Loading the system's root certificates takes longer than a plaintext request.
+            Some("http") => Trust::plaintext(),
+            _ => return Err(invalid()),
+        };
+        let host = uri.authority().ok_or_else(invalid)?.as_str();
+        let mut request = http::Request::builder().method(method).uri(&uri);
+        if let Some(now) = signed_at {
+            let signed = signature::Request { method: method.as_str(), host, path, query, body: Some(body) };
+            for (name, value) in signature::sign(signed, &target.access_key, &target.secret_key, now) {
+                request = request.header(name, value);
+            }
+        }
+        if !body.is_empty() {
+            request = request.header(header::CONTENT_TYPE, "application/json");
+        }
+        let request = request.body(Full::new(body.clone())).map_err(|_| invalid())?;
+        let unreachable = |reason: String| ClientError::Unreachable { endpoint: endpoint.to_owned(), reason };
+        let connector = hyper_rustls::HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
+        let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build(connector.build());
+        let exchange = async {
+            let response = client.request(request).await.map_err(|error| unreachable(root_cause(&error)))?;
+            let status = response.status();
+            let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
+            Ok((status, body.map_err(|error| unreachable(error.to_string()))?.to_bytes()))
+        };
+        tokio::time::timeout(*timeout, exchange)
+            .await
+            .map_err(|_| unreachable(format!("timed out after {timeout:?}")))?
+    }
+}
+
+/// The innermost error is the most specific: `connection refused` instead of `client error`.
+fn root_cause(mut error: &dyn std::error::Error) -> String {
+    while let Some(source) = error.source() {
+        error = source;
+    }
+    error.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::api::drain::DrainRequest;
+    use crate::endpoints::{DELETE_USER, DRAIN, LIST_BUCKETS, PLAN_DRAIN};
+
+    #[test]
+    fn error_responses_become_messages() {
+        let message = |body: &str| {
+            ClientError::from_response("http://x", StatusCode::SERVICE_UNAVAILABLE, body.as_bytes()).to_string()
+        };
+        assert_eq!(message(r#"{"code": "unavailable", "message": "no leader"}"#), "no leader");
+        let s3 = "<?xml version=\"1.0\"?><Error><Code>ServiceUnavailable</Code><Message>no leader</Message></Error>";
+        assert_eq!(message(s3), "http://x returned 503: no leader");
+        assert_eq!(message("gone"), "http://x returned 503: gone");
+    }
+
+    #[test]
+    fn request_round_trips_through_query_and_body() {
+        for (name, flag) in [("disk 3&node=1", false), ("ä+", true)] {
+            let request = DrainRequest { name: name.to_owned(), node: flag, undo: flag };
+            let get = HttpRequest::encode(PLAN_DRAIN.route, json!(request));
+            assert_eq!(serde_urlencoded::from_str::<DrainRequest>(&get.query).unwrap(), request);
+            let post = HttpRequest::encode(DRAIN.route, json!(request));
+            assert_eq!(serde_json::from_slice::<DrainRequest>(&post.body).unwrap(), request);
+            assert!(get.body.is_empty() && post.query.is_empty());
+        }
+        assert!(serde_urlencoded::from_str::<DrainRequest>("node=true").is_err());
+        assert_eq!(HttpRequest::encode(LIST_BUCKETS.route, json!({ "after": null })).query, "");
+    }
+
+    #[test]
+    fn path_parameter_is_escaped() {
+        assert_eq!(
+            HttpRequest::encode(DELETE_USER.route, json!({ "access_key": "a+b/c" })).path,
+            "/.cairn/v1/users/a%2Bb/c"
+        );
+    }
+}

@@ -1,0 +1,79 @@
+//! Signs request headers with AWS Signature Version 4. The admin API is authenticated in the same way as S3.
+
+use cairn_core::WallTime;
+use s3s_sigv4::{AmzDate, Payload};
+use sha2::{Digest, Sha256};
+use time::OffsetDateTime;
+use time::macros::format_description;
+
+/// The region in the signature's scope.
+pub const REGION: &str = "us-east-1";
+
+/// The signed parts of a request.
+#[derive(Debug, Clone, Copy)]
+pub struct Request<'a> {
+    /// The HTTP method.
+    pub method: &'a str,
+    /// The value of the `Host` header.
+    pub host: &'a str,
+    /// The percent-encoded path.
+    pub path: &'a str,
+    /// The percent-encoded query string, without the question mark.
+    pub query: &'a str,
+    /// The body; `None` leaves it unsigned.
+    pub body: Option<&'a [u8]>,
+}
+
+/// Returns the headers that authenticate the request.
+pub fn sign(request: Request<'_>, access_key: &str, secret_key: &str, now: WallTime) -> [(&'static str, String); 4] {
+    let Request { method, host, path, query, body } = request;
+    let timestamp = timestamp(now);
+    let date = AmzDate::parse(&timestamp).expect("the timestamp has the SigV4 format");
+    let hash = body.map(|body| hex::encode(Sha256::digest(body)));
+    let payload = hash.as_deref().map_or(Payload::Unsigned, Payload::SingleChunk);
+    let hash = hash.as_deref().unwrap_or("UNSIGNED-PAYLOAD");
+    let headers = [("host", host), ("x-amz-content-sha256", hash), ("x-amz-date", &timestamp)];
+    let query: Vec<_> = form_urlencoded::parse(query.as_bytes()).collect();
+    let canonical = s3s_sigv4::create_canonical_request_with_raw_uri_path(method, path, &query, headers, payload);
+    let string_to_sign = s3s_sigv4::create_string_to_sign(&canonical, &date, REGION, "s3");
+    let signature = s3s_sigv4::calculate_signature(&string_to_sign, secret_key, &date, REGION, "s3");
+    let authorization = format!(
+        "AWS4-HMAC-SHA256 Credential={access_key}/{}/{REGION}/s3/aws4_request, \
+         SignedHeaders=host;x-amz-content-sha256;x-amz-date, Signature={signature}",
+        date.fmt_date()
+    );
+    let [host, hash, date] = headers.map(|(name, value)| (name, value.to_owned()));
+    [host, hash, date, ("authorization", authorization)]
+}
+
+/// Formats a time as in `20261121T120000Z`.
+fn timestamp(now: WallTime) -> String {
+    let time = OffsetDateTime::from_unix_timestamp((now.as_millis() / 1000).cast_signed());
+    let format = format_description!("[year][month][day]T[hour][minute][second]Z");
+    time.unwrap_or(OffsetDateTime::UNIX_EPOCH).format(format).expect("the format uses only date and time fields")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timestamps_use_the_basic_iso_8601_format() {
+        assert_eq!(timestamp(WallTime(0)), "19700101T000000Z");
+        assert_eq!(timestamp(WallTime(1_709_210_096_000)), "20240229T123456Z");
+        assert_eq!(timestamp(WallTime(4_102_444_800_000)), "21000101T000000Z");
+    }
+
+    /// The expected value was computed by `S3SigV4Auth` of botocore 1.43.
+    #[test]
+    fn signature_matches_botocore() {
+        let request =
+            Request { method: "GET", host: "127.0.0.1:9000", path: "/.cairn/v1/status", query: "", body: Some(b"") };
+        let [.., (_, authorization)] =
+            sign(request, "AKIDEXAMPLE", "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY", WallTime(1_709_210_096_000));
+        assert!(
+            authorization.ends_with("Signature=afd89a9a4e4e5a8d179b12382c925cbc2cdc4f263ffdaab9ec915b7a18e891d8"),
+            "{authorization}"
+        );
+    }
+}

@@ -1,0 +1,131 @@
+//! How the client verifies a server's TLS certificate.
+
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{
+    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    WantsVerifier,
+};
+
+/// The most that is read of a certificate file.
+const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
+/// The certificates that the client accepts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Trust {
+    /// Those issued by the system's root certificates.
+    System,
+    /// Those issued by the certificate authorities in a PEM file.
+    Authorities(PathBuf),
+    /// Only the first certificate in a PEM file, regardless of its names. Used for a server on the same machine.
+    Pinned(PathBuf),
+    /// Any certificate.
+    Insecure,
+}
+
+/// A certificate file cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{path}: {reason}")]
+pub struct TrustError {
+    path: PathBuf,
+    reason: String,
+}
+
+impl TrustError {
+    fn new(path: &Path, reason: impl ToString) -> Self {
+        Self { path: path.to_owned(), reason: reason.to_string() }
+    }
+}
+
+impl Trust {
+    /// A configuration that accepts no certificate, for connections that do not use TLS.
+    pub fn plaintext() -> ClientConfig {
+        builder().with_root_certificates(RootCertStore::empty()).with_no_client_auth()
+    }
+
+    /// Loads the certificates and builds the TLS configuration.
+    pub fn config(&self) -> Result<ClientConfig, TrustError> {
+        let mut roots = RootCertStore::empty();
+        match self {
+            // An unreadable root matters only if a server needs it, and then the handshake reports it.
+            Self::System => drop(roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs)),
+            Self::Authorities(path) => {
+                for certificate in certificates(path)? {
+                    roots.add(certificate).map_err(|error| TrustError::new(path, error))?;
+                }
+            }
+            Self::Pinned(path) => return Ok(pinned(Some(certificates(path)?.remove(0)))),
+            Self::Insecure => return Ok(pinned(None)),
+        }
+        Ok(builder().with_root_certificates(roots).with_no_client_auth())
+    }
+}
+
+/// Reads the certificates in a PEM file; there is at least one.
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TrustError> {
+    let file = std::fs::File::open(path).map_err(|error| TrustError::new(path, error))?;
+    let found: Result<Vec<_>, _> = CertificateDer::pem_reader_iter(file.take(FILE_BYTES_MAX)).collect();
+    let found = found.map_err(|error| TrustError::new(path, error))?;
+    if found.is_empty() { Err(TrustError::new(path, "the file contains no certificate")) } else { Ok(found) }
+}
+
+fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    builder.with_safe_default_protocol_versions().expect("ring supports TLS 1.2 and 1.3")
+}
+
+fn pinned(certificate: Option<CertificateDer<'static>>) -> ClientConfig {
+    let verifier = Arc::new(PinnedVerifier { certificate, provider: ring::default_provider() });
+    builder().dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()
+}
+
+/// Accepts one certificate, or any if none is pinned.
+#[derive(Debug)]
+struct PinnedVerifier {
+    certificate: Option<CertificateDer<'static>>,
+    provider: CryptoProvider,
+}
+
+impl ServerCertVerifier for PinnedVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if self.certificate.as_ref().is_none_or(|certificate| certificate == end_entity) {
+            return Ok(ServerCertVerified::assertion());
+        }
+        Err(Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure))
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}
