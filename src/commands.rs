@@ -1,25 +1,300 @@
-//! One module for each command group.
+//! The top-level commands and their dispatch. Each submodule has the arguments, API calls and rendering of one command.
 
-pub mod audit;
-pub mod bench;
-pub mod bucket;
-pub mod bucket_limit;
-pub mod doctor;
-pub mod drain;
-pub mod drive;
-pub mod env;
-pub mod init;
-pub mod join;
-pub mod log;
-pub mod node;
-pub mod node_setup;
-pub mod placement;
-pub mod profile;
-pub mod quarantine;
-pub mod raft;
-pub mod rebalance;
-pub mod repair;
-pub mod secret;
-pub mod server;
-pub mod unreadable;
-pub mod zone;
+mod audit;
+mod bench;
+mod bucket;
+mod doctor;
+mod drain;
+mod drive;
+mod env;
+mod help;
+mod log;
+mod node;
+mod placement;
+mod profile;
+mod quarantine;
+mod raft;
+mod rebalance;
+mod repair;
+mod scrub;
+mod secret;
+mod server;
+mod setup;
+mod status;
+mod unreadable;
+mod zone;
+
+use std::io::Write as _;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{FromArgMatches as _, Parser, Subcommand};
+use tokio::runtime::{Builder, Runtime};
+
+use crate::connection::ConnectionArgs;
+use crate::{dev, logging};
+
+/// How long a stopping server waits for threads that are blocked on disk I/O. A hung disk may block one forever.
+const BLOCKED_THREAD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// An S3-compatible, erasure-coded object store that one person can run
+#[derive(Debug, Parser)]
+#[command(name = "cairn", version, propagate_version = true, max_term_width = 110)]
+pub struct Cli {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Run a local development server that uses directories as drives
+    ///
+    /// The first start creates the directories, a cluster and credentials; later starts reuse them. If drive directories are
+    /// missing, up to the number of parity chunks, they are replaced and rebuilt. With --processes, runs a multi-process cluster.
+    #[command(
+        after_help = "Examples:\n  cairn dev\n  cairn dev --dir /srv/cairn --listen 127.0.0.1:9000 --drives 6\n  cairn dev --listen 127.0.0.1:0      # select a free port and print it\n  cairn dev --processes 6             # six nodes on ports 9000 to 9005; kill any two"
+    )]
+    Dev(dev::DevArgs),
+    /// Run a standalone server on this machine's drives
+    ///
+    /// Drives are identified by their contents, so their order and mount points may change. The server starts with as many drives
+    /// missing as there are parity chunks. Pass --form on the first start only.
+    ///
+    /// The root key is read from CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY. Without them, the first start generates one and writes
+    /// it to credentials.json (mode 0600) in the state directory.
+    #[command(
+        after_help = "Examples:\n  cairn server --form /srv/disk-1 /srv/disk-2 /srv/disk-3 /srv/disk-4 /srv/disk-5 /srv/disk-6\n  cairn server --config /etc/cairn/server.toml\n  cairn drive replace disk-3 /srv/disk-7    # replace a failed drive"
+    )]
+    Server(server::ServerArgs),
+    /// Create a cluster and its first node
+    ///
+    /// Formats the drives and writes cluster.json, node.toml and credentials.json. The root key is read from CAIRN_ROOT_ACCESS_KEY and
+    /// CAIRN_ROOT_SECRET_KEY, or generated. With --from-server, converts a standalone server and keeps its data.
+    #[command(
+        after_help = "Examples:\n  cairn init /srv/disk-1 /srv/disk-2 --listen 10.0.0.1:7000\n  cairn init /srv/disk-* --listen 10.0.0.1:7000 --zone rack-1 --run    # and start the node\n  cairn init --from-server /srv/disk-1 /srv/disk-2 /srv/disk-3 --listen 10.0.0.1:7000\n  cairn init --recover /srv/disk-1 /srv/disk-2 --listen 10.0.0.1:7000    # all nodes lost their files"
+    )]
+    Init(setup::InitArgs),
+    /// Add this machine to an existing cluster
+    ///
+    /// Verifies the secret against the cluster, then writes node.toml and cluster.json. Rejects directories that contain other files,
+    /// drives of another cluster, and drives of a node that is running elsewhere.
+    #[command(
+        after_help = "Examples:\n  cairn node token                      # on an existing node\n  cairn join /srv/disk-1 /srv/disk-2 --listen 10.0.0.2:7000 --token cairn-join-1-...\n  cairn join /srv/disk-* --listen 10.0.0.2:7000 --cluster ./cluster.json --seeds 10.0.0.1:7000 --run"
+    )]
+    Join(setup::JoinArgs),
+    /// Run a cluster node, or list, drain and remove nodes
+    ///
+    /// With --config, runs the node that the file describes. A new node registers with the cluster and receives the metadata; a
+    /// restarted node resumes from its drives.
+    #[command(
+        after_help = "Examples:\n  cairn node --config /etc/cairn/node.toml --form    # only to bootstrap the first node\n  cairn node --config /etc/cairn/node.toml\n  cairn node ls --dir ./cairn-data"
+    )]
+    Node(node::NodeArgs),
+    /// Show redundancy, drives and repair progress
+    ///
+    /// Exit code: 0 if all data is fully redundant, 3 if it is degraded, the cluster is full or there is no quorum, 1 if no node responds.
+    #[command(
+        after_help = "Examples:\n  cairn status --dir ./cairn-data\n  cairn status --endpoint http://127.0.0.1:9000 --json"
+    )]
+    Status(ConnectionArgs),
+    /// Check for problems and suggest fixes
+    ///
+    /// Checks for drives that share a device, missing filesystem features, clock skew, unreachable nodes, version differences,
+    /// world-readable secrets, inconsistent TLS settings and expiring certificates.
+    ///
+    /// Exit code: 0 if there are no problems (warnings and advice do not count), 3 if there are, 1 if no node responds.
+    #[command(after_help = "Examples:\n  cairn doctor\n  cairn doctor --endpoint http://10.0.0.1:9000 --json")]
+    Doctor(ConnectionArgs),
+    /// Verify the usage counters against the metadata
+    ///
+    /// Counts all objects, versions, chunks and references at one log index while the server keeps running, and compares the result
+    /// with the ledger, the counters that each operation updates. With --physical, also checks the chunks on the drives.
+    ///
+    /// Exit code: 0 if everything matches, 3 if something differs or could not be checked, 1 if no node responds.
+    #[command(after_help = "Examples:\n  cairn audit\n  cairn audit --physical --json")]
+    Audit(audit::AuditArgs),
+    /// List objects that cannot be read because too many drives are missing
+    ///
+    /// Objects marked `lost` have lost too many chunks. Objects marked `unreachable` become readable when their drives return.
+    /// With --json, prints one JSON document per line.
+    ///
+    /// Exit code: 0 if all objects are readable, 3 if some are not, 1 if no node responds.
+    #[command(after_help = "Examples:\n  cairn unreadable\n  cairn unreadable photos --json | jq -r .key")]
+    Unreadable(unreadable::UnreadableArgs),
+    /// Show which drives store an object
+    #[command(subcommand)]
+    Placement(placement::PlacementCommand),
+    /// Read the operation log
+    #[command(subcommand)]
+    Log(log::LogCommand),
+    /// Print the endpoint and root key as environment variables for S3 clients
+    #[command(after_help = "Example:\n  eval \"$(cairn env)\" && aws s3 ls")]
+    Env(ConnectionArgs),
+    /// List, add, replace and drain drives
+    #[command(subcommand)]
+    Drive(drive::DriveCommand),
+    /// Show bucket usage and set quotas
+    #[command(subcommand)]
+    Bucket(bucket::BucketCommand),
+    /// List and set failure domains (zones)
+    #[command(subcommand)]
+    Zone(zone::ZoneCommand),
+    /// Manage storage classes and their erasure coding
+    #[command(subcommand)]
+    Profile(profile::ProfileCommand),
+    /// Show, pause and throttle repair
+    #[command(subcommand)]
+    Repair(repair::RepairCommand),
+    /// Redistribute data after drives or zones have changed
+    #[command(subcommand)]
+    Rebalance(rebalance::RebalanceCommand),
+    /// Verify the checksums of stored data
+    #[command(subcommand)]
+    Scrub(scrub::ScrubCommand),
+    /// List Raft members, change voters and transfer leadership
+    ///
+    /// The leader maintains the number of voters automatically and replaces voters that have failed. It never promotes a node that was
+    /// removed with `cairn raft remove`, or one without the `metadata` role.
+    #[command(subcommand)]
+    Raft(raft::RaftCommand),
+    /// Rotate the secret that authenticates nodes to each other
+    #[command(subcommand)]
+    Secret(secret::SecretCommand),
+    /// Benchmark any S3 server
+    ///
+    /// Uses a temporary bucket and deletes it afterwards. Object data is incompressible, and unsigned by default.
+    ///
+    /// Exit code: 0 on success, 1 if an operation or the cleanup failed.
+    #[command(
+        after_help = "Examples:\n  cairn bench put                      # the server in ./cairn-data, 10 MiB objects, concurrency 20\n  cairn bench put --size 4KiB --concurrency 64 --duration 10s --json\n  cairn bench get --endpoint http://127.0.0.1:9000 --size 16MiB --concurrency 8 --verify\n  cairn bench get --endpoint https://s3.example.org --ca ./ca.pem\n  cairn bench mixed --mix 45/30/15/10"
+    )]
+    Bench(bench::BenchArgs),
+    /// Print a shell completion script
+    #[command(
+        after_help = "Examples:\n  source <(cairn completions bash)\n  cairn completions zsh > ~/.zfunc/_cairn\n  cairn completions fish > ~/.config/fish/completions/cairn.fish"
+    )]
+    Completions {
+        /// The shell to generate the script for
+        shell: clap_complete::Shell,
+    },
+}
+
+impl Cli {
+    /// Parses the process's arguments. Exits after printing help or a usage error.
+    pub fn from_arguments() -> Self {
+        Self::from_arg_matches_mut(&mut help::command().get_matches()).unwrap_or_else(|error| error.exit())
+    }
+
+    /// Runs the command to completion.
+    pub fn run(self) -> anyhow::Result<ExitCode> {
+        match self.command {
+            Command::Dev(args) => server_runtime()?.block_on(dev::run(args)).map(|()| ExitCode::SUCCESS),
+            Command::Server(args) => serve(server::run(args)),
+            Command::Init(args) => setup::init(args),
+            Command::Join(args) => setup::join(args),
+            Command::Node(node::NodeArgs { command: Some(command), .. }) => block_on(node::run(command)),
+            Command::Node(args) => serve(node::serve(args)),
+            Command::Status(args) => block_on(status::run(args)),
+            Command::Doctor(args) => block_on(doctor::run(args)),
+            Command::Audit(args) => block_on(audit::run(args)),
+            Command::Unreadable(args) => block_on(unreadable::run(args)),
+            Command::Placement(command) => block_on(placement::run(command)),
+            Command::Log(command) => block_on(log::run(command)),
+            Command::Env(args) => env::run(&args),
+            Command::Drive(command) => block_on(drive::run(command)),
+            Command::Bucket(command) => block_on(bucket::run(command)),
+            Command::Zone(command) => block_on(zone::run(command)),
+            Command::Profile(command) => block_on(profile::run(command)),
+            Command::Repair(command) => block_on(repair::run(command)),
+            Command::Rebalance(command) => block_on(rebalance::run(command)),
+            Command::Scrub(command) => block_on(scrub::run(command)),
+            Command::Raft(command) => block_on(raft::run(command)),
+            Command::Secret(command) => block_on(secret::run(command)),
+            Command::Bench(args) => bench::run(&args),
+            Command::Completions { shell } => {
+                let mut script = Vec::new();
+                clap_complete::generate(shell, &mut help::command(), "cairn", &mut script);
+                std::io::stdout().write_all(&script)?;
+                Ok(ExitCode::SUCCESS)
+            }
+        }
+    }
+}
+
+/// Runs a client command on a single thread.
+fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    Builder::new_current_thread().enable_all().build()?.block_on(command)
+}
+
+/// Prepares the process for running a server.
+fn server_runtime() -> std::io::Result<Runtime> {
+    logging::init();
+    cairn_node::runtime::file_limit::raise_limit();
+    Builder::new_multi_thread().enable_all().build()
+}
+
+/// Runs a server until it shuts down.
+fn serve(server: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
+    let runtime = server_runtime()?;
+    let result = runtime.block_on(server);
+    runtime.shutdown_timeout(BLOCKED_THREAD_TIMEOUT);
+    result.map(|()| ExitCode::SUCCESS)
+}
+
+/// Parses a command line whose arguments are separated by single spaces.
+#[cfg(test)]
+fn parse(line: &str) -> Result<Command, clap::Error> {
+    Cli::try_parse_from(line.split(' ')).map(|cli| cli.command)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use clap::ValueEnum;
+
+    use super::*;
+
+    #[test]
+    fn command_definition_is_consistent() {
+        help::command().debug_assert();
+    }
+
+    #[test]
+    fn endpoint_and_dir_are_mutually_exclusive() {
+        let status = |line: &str| match parse(line).unwrap() {
+            Command::Status(args) => args,
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(status("cairn status --dir x").dir, Some(PathBuf::from("x")));
+        assert_eq!(status("cairn status --endpoint http://127.0.0.1:1").dir, None);
+        assert!(parse("cairn status --endpoint http://x --dir y").is_err());
+    }
+
+    #[test]
+    fn dev_arguments_are_validated() {
+        assert!(parse("cairn dev --listen nowhere").is_err());
+        assert!(parse("cairn dev --listen localhost:9000").is_ok());
+        assert!(parse("cairn dev --processes 6 --drives 6").is_err());
+    }
+
+    #[test]
+    fn every_shell_can_complete_every_command() {
+        for shell in clap_complete::Shell::value_variants() {
+            let mut script = Vec::new();
+            clap_complete::generate(*shell, &mut help::command(), "cairn", &mut script);
+            let script = String::from_utf8(script).unwrap();
+            for command in help::command().get_subcommands() {
+                assert!(script.contains(command.get_name()), "{} for {shell}", command.get_name());
+            }
+        }
+    }
+
+    #[test]
+    fn node_requires_either_config_or_subcommand() {
+        assert!(parse("cairn node").is_err());
+        assert!(parse("cairn node --config x --form").is_ok());
+        assert!(parse("cairn node ls --dir x").is_ok());
+        assert!(parse("cairn node --config x ls").is_err());
+    }
+}

@@ -1,5 +1,6 @@
 //! `cairn dev`: one process, all roles, directories as drives; or, with `--processes`, a cluster on this machine.
 
+mod args;
 pub mod processes;
 
 use std::path::{Path, PathBuf};
@@ -15,16 +16,17 @@ use cairn_lsm::MemoryOverlays;
 use cairn_repair::RepairConfig;
 use cairn_state_machine::rows::lifecycle::Day;
 
-use crate::cli::DevArgs;
-use crate::output::status;
+pub use args::DevArgs;
 use cairn_node::config::credentials::Credentials;
 use cairn_node::config::key_files;
 use cairn_node::config::master_keys;
 use cairn_node::config::tls::TlsConfig;
+use cairn_node::environment::Parts;
+use cairn_node::format;
+use cairn_node::runtime::Assembly;
 use cairn_node::runtime::restart::Ended;
 use cairn_node::runtime::root_key::RootKeySources;
 use cairn_node::runtime::standalone::{self, Ending, Place};
-use cairn_node::runtime::{Assembly, Parts};
 
 /// Below this a filesystem is too small to start on: each drive needs room for a segment of its journal, of the log, and
 /// for runs.
@@ -69,7 +71,7 @@ pub async fn run(args: DevArgs) -> anyhow::Result<()> {
 }
 
 async fn one_process(args: DevArgs) -> anyhow::Result<()> {
-    if let Some(moment) = args.dies_at {
+    if let Some(moment) = args.crash_at {
         moment.is_the_end();
     }
     let mut ending = Ending::listen()?;
@@ -106,7 +108,7 @@ async fn one_process(args: DevArgs) -> anyhow::Result<()> {
     let slow = standalone::print_if_slow();
     let assembly = Assembly::start(parts, &args.dir, &plan, &cluster, root_key, repair, gateway).await?;
     drop(slow);
-    if let Some(label) = &args.forgets {
+    if let Some(label) = &args.lose_writes_on {
         cairn_node::fault_injection::lost_writes::make(&assembly, label)?;
     }
     let drives = format!("directories below {}", args.dir.display());
@@ -143,13 +145,13 @@ fn check_space(
     if !plan.formed && space.available_bytes < needed(SPACE_PER_DRIVE_MIN) {
         return Err(DevError::NoSpace {
             path: dir.to_owned(),
-            available: status::bytes(space.available_bytes),
+            available: format::bytes(space.available_bytes),
             drives,
-            needed: status::bytes(needed(SPACE_PER_DRIVE_MIN)),
+            needed: format::bytes(needed(SPACE_PER_DRIVE_MIN)),
         });
     }
     if space.available_bytes < needed(SPACE_PER_DRIVE_SMALL) {
-        return Ok(vec![format!("only {} left on {}", status::bytes(space.available_bytes), dir.display())]);
+        return Ok(vec![format!("only {} left on {}", format::bytes(space.available_bytes), dir.display())]);
     }
     Ok(Vec::new())
 }

@@ -1,8 +1,13 @@
-//! The `cairn` command line.
+//! The `cairn` command line. Server logic is in `cairn-node`, and the admin API client is in `cairn-admin-api`.
+//!
+//! - [`commands`]: one module per command, with its arguments, its API calls and its rendering
+//! - `connection`: finds the endpoints and credentials that a command uses
+//! - `output`: tables, progress bars and confirmation prompts
+//! - [`dev`]: `cairn dev`, a local cluster for development
 
-pub mod cli;
-pub mod client;
 pub mod commands;
+mod connection;
 pub mod dev;
-pub mod logging;
-pub mod output;
+mod listen_address;
+mod logging;
+mod output;

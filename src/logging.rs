@@ -1,63 +1,69 @@
-//! What is logged to standard error: warnings, or what `CAIRN_LOG` asks for; with `CAIRN_LOG_FORMAT=json` each line is a
-//! document. What belongs to a request has its id, which the client was told as `x-amz-request-id`.
+//! Logging to standard error. `CAIRN_LOG` sets the filter as `level,target=level` (default: warnings), and `CAIRN_LOG_FORMAT=json` selects JSON
+//! Lines.
 //!
-//! The id is looked up when a line is written. A span would carry it as well, and cost every request for the few that have
-//! something to say.
+//! An event logged during a request carries the request's `x-amz-request-id`. The id is looked up when the event is
+//! formatted; a span would add a cost to every request, although few log anything.
 
 use std::fmt;
 use std::io::IsTerminal;
 
 use cairn_gateway::request_id;
 use tracing::{Event, Subscriber};
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::registry::LookupSpan;
+use tracing_subscriber::util::SubscriberInitExt as _;
 
-/// s3s calls every refused request an error of its own; the gateway has its own line for them. openraft warns of each call to
-/// a node that is away, several times a second; what matters of it comes as an error of the metadata node. chitchat takes the end of a process for a broken socket.
-const WANTED: &str = "warn,s3s=off,openraft=off,chitchat=off";
+/// s3s logs every rejected request as an error; the gateway logs those itself. openraft warns about every call to an
+/// unreachable node, several times a second; the metadata node reports what matters. chitchat reports process exit as a
+/// socket error.
+const DEFAULT_FILTER: &str = "warn,s3s=off,openraft=off,chitchat=off";
 
-/// Lines of a format, with the request's id behind what they say.
-struct Named<F> {
+/// Wraps a formatter and appends the current request id.
+struct WithRequestId<F> {
     format: F,
     json: bool,
 }
 
-impl<S, N, F> FormatEvent<S, N> for Named<F>
+impl<S, N, F> FormatEvent<S, N> for WithRequestId<F>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
     F: FormatEvent<S, N>,
 {
-    fn format_event(&self, context: &FmtContext<'_, S, N>, mut to: Writer<'_>, event: &Event<'_>) -> fmt::Result {
-        let Some(id) = request_id::answered() else { return self.format.format_event(context, to, event) };
+    fn format_event(&self, context: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+        let Some(id) = request_id::answered() else { return self.format.format_event(context, writer, event) };
         let mut line = String::new();
         self.format.format_event(context, Writer::new(&mut line), event)?;
         let line = line.trim_end();
         match line.strip_suffix('}').filter(|_| self.json) {
-            Some(begun) => writeln!(to, "{begun},\"request\":\"{id}\"}}"),
-            None => writeln!(to, "{line} request={id}"),
+            Some(prefix) => writeln!(writer, "{prefix},\"request\":\"{id}\"}}"),
+            None => writeln!(writer, "{line} request={id}"),
         }
     }
 }
 
-/// Starts it, for the whole process.
-pub fn start() {
-    let filter = EnvFilter::try_from_env("CAIRN_LOG").unwrap_or_else(|_| EnvFilter::new(WANTED));
-    // It would complain to standard error that standard error is gone, and panic.
-    let quiet = tracing_subscriber::fmt().log_internal_errors(false);
-    let quiet = quiet.with_env_filter(filter).with_writer(std::io::stderr);
-    let quiet = quiet.with_ansi(std::io::stderr().is_terminal());
+/// Installs the global subscriber.
+pub fn init() {
+    let filter = std::env::var("CAIRN_LOG").ok().and_then(|filter| filter.parse::<Targets>().ok());
+    let filter = filter.unwrap_or_else(|| DEFAULT_FILTER.parse().expect("the default filter is valid"));
+    // Otherwise the subscriber panics when standard error is closed.
+    let builder = tracing_subscriber::fmt().log_internal_errors(false);
+    let builder = builder.with_max_level(LevelFilter::TRACE).with_writer(std::io::stderr);
+    let builder = builder.with_ansi(std::io::stderr().is_terminal());
     if std::env::var_os("CAIRN_LOG_FORMAT").is_some_and(|format| format == "json") {
-        quiet
+        builder
             .json()
             .flatten_event(true)
             .with_span_list(false)
-            .map_event_format(|format| Named { format, json: true })
+            .map_event_format(|format| WithRequestId { format, json: true })
+            .finish()
+            .with(filter)
             .init();
     } else {
-        quiet.map_event_format(|format| Named { format, json: false }).init();
+        builder.map_event_format(|format| WithRequestId { format, json: false }).finish().with(filter).init();
     }
 }
 
@@ -86,7 +92,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lines_of_a_request_name_it_and_others_do_not() {
+    async fn only_events_inside_a_request_carry_its_id() {
         let id = RequestIds::new(NodeId(1), &*SeededEntropy::new(1)).next();
         for json in [false, true] {
             let lines = Lines::default();
@@ -97,21 +103,25 @@ mod tests {
                 logged();
                 request_id::answering(id, async { logged() }).await;
             };
-            let _quiet = if json {
+            let _guard = if json {
                 let format = plain.json().flatten_event(true);
-                tracing::subscriber::set_default(format.map_event_format(|format| Named { format, json }).finish())
+                tracing::subscriber::set_default(
+                    format.map_event_format(|format| WithRequestId { format, json }).finish(),
+                )
             } else {
-                tracing::subscriber::set_default(plain.map_event_format(|format| Named { format, json }).finish())
+                tracing::subscriber::set_default(
+                    plain.map_event_format(|format| WithRequestId { format, json }).finish(),
+                )
             };
             both.await;
             let text = String::from_utf8(lines.0.lock().unwrap().clone()).unwrap();
-            let [other, named] = text.lines().collect::<Vec<_>>().try_into().unwrap();
+            let [other, in_request] = text.lines().collect::<Vec<_>>().try_into().unwrap();
             assert!(!other.contains(&id.to_string()), "{other}");
             if json {
-                let named: serde_json::Value = serde_json::from_str(named).unwrap();
-                assert_eq!((&named["request"], &named["drive"]), (&id.to_string().into(), &7.into()));
+                let in_request: serde_json::Value = serde_json::from_str(in_request).unwrap();
+                assert_eq!((&in_request["request"], &in_request["drive"]), (&id.to_string().into(), &7.into()));
             } else {
-                assert!(named.ends_with(&format!("it fails drive=7 request={id}")), "{named}");
+                assert!(in_request.ends_with(&format!("it fails drive=7 request={id}")), "{in_request}");
             }
         }
     }

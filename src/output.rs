@@ -1,34 +1,82 @@
-//! What is said on standard output. A server whose terminal or pipe is gone goes on serving, and ends as it should: what
-//! is not heard is not missed. A command answers once, for people or for programs.
+//! Command output. Results go to standard output, as text or JSON; progress, prompts and notices go to standard error.
 
-pub mod confirm;
-pub mod degraded;
+pub mod cluster;
+mod confirm;
+pub mod duration;
 pub mod jobs;
-pub mod progress;
-pub mod status;
+mod progress;
+mod table;
 
-use core::fmt::Display;
+use std::fmt::Display;
 use std::io::{self, Write};
+use std::process::ExitCode;
 
 use serde::Serialize;
 
-/// A line of what was asked for.
-pub fn line(text: impl Display) {
-    writeln!(std::io::stdout(), "{text}").unwrap_or_default();
+pub use confirm::confirm;
+pub use progress::Progress;
+pub use table::{Table, or_dash};
+
+/// Exit code 0 if `healthy`, otherwise 3: the command ran and found a problem.
+pub fn exit_code(healthy: bool) -> ExitCode {
+    if healthy { ExitCode::SUCCESS } else { ExitCode::from(3) }
 }
 
-/// A line beside it.
-pub fn aside(text: impl Display) {
-    writeln!(std::io::stderr(), "cairn: {text}").unwrap_or_default();
+/// Prints a line to standard output. Errors are ignored, so that a server outlives its terminal or pipe.
+pub fn println(text: impl Display) {
+    writeln!(io::stdout(), "{text}").unwrap_or_default();
 }
 
-/// What a command answers: a JSON document where `--json` was said, else text that ends its last line. Whoever has stopped reading, as
-/// `head` does, has heard enough.
-pub fn answer(json: bool, value: &impl Serialize, text: impl Display) -> io::Result<()> {
-    let text = if json { serde_json::to_string_pretty(value)? + "\n" } else { text.to_string() };
+/// Prints a line to standard error, ignoring errors.
+pub fn notice(text: impl Display) {
+    writeln!(io::stderr(), "cairn: {text}").unwrap_or_default();
+}
+
+/// Prints a command's result: `value` if `json` is set, otherwise `text`. A closed pipe, as with `| head`, is not an error.
+pub fn print(json: bool, value: &impl Serialize, text: String) -> io::Result<()> {
+    let text = if json { serde_json::to_string_pretty(value)? + "\n" } else { text };
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        written => written,
+        result => result,
+    }
+}
+
+/// Escapes control characters, so that text chosen by a client cannot break a line or control the terminal.
+pub fn escape(text: &str) -> String {
+    text.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
+}
+
+/// Builds multi-line text.
+#[derive(Debug, Default)]
+pub struct Text(String);
+
+impl Text {
+    pub fn line(&mut self, line: impl AsRef<str>) {
+        self.0.push_str(line.as_ref());
+        self.0.push('\n');
+    }
+
+    /// Adds a value with a label in the left column. An empty label continues the previous field.
+    pub fn field(&mut self, label: &str, value: impl AsRef<str>) {
+        self.line(format!("{label:<9} {}", value.as_ref()));
+    }
+
+    /// Adds a bulleted list.
+    pub fn list(&mut self, items: impl IntoIterator<Item = impl AsRef<str>>) {
+        for item in items {
+            self.line(format!("  - {}", item.as_ref()));
+        }
+    }
+
+    /// Appends text that already ends with a newline.
+    pub fn append(&mut self, lines: &str) {
+        self.0.push_str(lines);
+    }
+}
+
+impl From<Text> for String {
+    fn from(text: Text) -> Self {
+        text.0
     }
 }

@@ -1,95 +1,99 @@
-//! `cairn audit`: begins one, waits for it, prints what it found.
+//! `cairn audit`: starts an audit, polls it until it finishes, and prints the report.
 
-use std::fmt::Write;
-use std::time::Duration;
+use std::process::ExitCode;
 
-use cairn_core::clock::SystemClock;
+use cairn_admin_api::api::audit::{AuditProgress, AuditReport, AuditRequest, AuditedDrive, StartAuditRequest};
+use cairn_admin_api::endpoints;
+use cairn_node::format::bytes;
+use clap::Args;
 
-use crate::cli::AuditArgs;
-use crate::client::{self, Question, Target};
-use crate::output::progress::Progress;
-use crate::output::status;
-use cairn_node::admin::audit;
-use cairn_node::admin::audit::{AUDIT_PATH, Begun, Drive, Report};
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Progress, Text};
 
-/// How long one question waits for the end: no longer than somebody who watches wants to see nothing new.
-const WAIT: Duration = Duration::from_secs(1);
+/// How long each poll waits for the result, and therefore how often the progress is updated.
+const POLL_SECONDS: u64 = 1;
 
-/// Has an audit made, by the first node that answers; the one that has begun it finishes it.
-pub async fn run(args: &AuditArgs) -> anyhow::Result<Report> {
-    let targets = Target::find(&args.server)?;
-    let clock = SystemClock::start();
-    let query = if args.physical { "physical=1" } else { "" };
-    let (target, answer) = client::first_of(&targets, Question::change(AUDIT_PATH, query), &*clock).await?;
-    let mut told: Begun = serde_json::from_slice(&answer)?;
-    let mut progress = Progress::shown();
-    loop {
-        match told.progress {
-            audit::Progress::Done(report) => return Ok(*report),
-            audit::Progress::Failed { reason } => anyhow::bail!("the audit broke off: {reason}"),
-            audit::Progress::Counting { rows } => progress.say(&format!("{rows} rows counted")),
-            audit::Progress::Comparing { stripes } => {
-                progress.say(&format!("{stripes} stripes compared with the drives"));
-            }
-        }
-        let query = format!("id={}&wait={}", told.id, WAIT.as_secs());
-        told = serde_json::from_slice(&client::ask(target, Question::get(AUDIT_PATH, &query), &*clock).await?)?;
-    }
+#[derive(Debug, Args)]
+pub struct AuditArgs {
+    /// Also check the chunks on the drives
+    #[arg(long)]
+    physical: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
 }
 
-/// The report for a person.
-pub fn show(report: &Report) -> String {
-    let mut text = String::new();
-    let mut line = |said: String| writeln!(text, "{said}").expect("a string takes every line");
-    line(if report.balanced { "BALANCED".to_owned() } else { "DOES NOT BALANCE".to_owned() });
-    for imbalance in &report.imbalances {
-        line(format!("  - {}: the ledger says {}, and there is {}", imbalance.of, imbalance.kept, imbalance.counted));
-    }
-    if report.more {
-        line("  - and more, which is not told".to_owned());
-    }
-    for (drive, problem) in report.drives.iter().filter_map(|drive| Some((drive, problem(drive)?))) {
-        line(format!("  - drive {} ({}): {problem}", drive.id, drive.label));
-    }
-    let inventories = report.drives.iter().filter_map(|drive| drive.inventory.as_ref());
-    let quarantined: u64 = inventories.map(|inventory| inventory.quarantined).sum();
+pub async fn run(AuditArgs { physical, connection }: AuditArgs) -> anyhow::Result<ExitCode> {
+    let client = connection.client()?;
+    // An audit id is valid only on the node that started it.
+    let (target, mut audit) = client.call_any(endpoints::START_AUDIT, &StartAuditRequest { physical }).await?;
+    let mut progress = Progress::new();
+    let report = loop {
+        match audit.progress {
+            AuditProgress::Done(report) => break report,
+            AuditProgress::Failed { reason } => anyhow::bail!("the audit failed: {reason}"),
+            AuditProgress::Counting { rows } => progress.message(&format!("{rows} rows counted")),
+            AuditProgress::Comparing { stripes } => {
+                progress.message(&format!("{stripes} stripes compared with the drives"))
+            }
+        }
+        audit = client
+            .call_target(target, endpoints::GET_AUDIT, &AuditRequest { id: audit.id, wait: POLL_SECONDS })
+            .await?;
+    };
+    drop(progress);
+    output::print(connection.json, &report, render(&report))?;
+    Ok(output::exit_code(report.consistent))
+}
+
+fn render(report: &AuditReport) -> String {
+    let mut text = Text::default();
+    text.line(if report.consistent { "CONSISTENT" } else { "NOT CONSISTENT" });
+    text.list(
+        report.mismatches.iter().map(|mismatch| {
+            format!("{}: recorded {}, found {}", mismatch.subject, mismatch.recorded, mismatch.counted)
+        }),
+    );
+    text.list(report.truncated.then_some("further mismatches are omitted"));
+    text.list(report.drives.iter().filter_map(drive_problem));
+    let quarantined: u64 = report.drives.iter().filter_map(|drive| Some(drive.inventory.as_ref()?.quarantined)).sum();
     if quarantined > 0 {
-        line(format!("  - {quarantined} chunks that no row names are quarantined; see `cairn repair quarantine ls`"));
+        text.list([format!("{quarantined} unreferenced chunks are quarantined; see `cairn repair quarantine ls`")]);
     }
-    line(String::new());
-    line(format!(
-        "{} rows at index {} in {:.1} s: {} stripes, {} extents, {} of them with {} in the metadata",
+    text.line("");
+    text.line(format!(
+        "{} rows at index {} in {:.1} s: {} stripes, {} extents, of which {} are inline ({})",
         report.rows,
         report.index,
         report.took_ms as f64 / 1000.0,
         report.stripes,
         report.extents,
         report.extents_in_metadata,
-        status::bytes(report.bytes_in_metadata)
+        bytes(report.bytes_in_metadata)
     ));
     for bucket in &report.buckets {
-        let (name, bytes) = (&bucket.name, status::bytes(bucket.bytes));
-        line(format!("  bucket {name}: {} objects, {} versions, {bytes}", bucket.objects, bucket.versions));
+        let (name, size) = (&bucket.name, bytes(bucket.bytes));
+        text.line(format!("  bucket {name}: {} objects, {} versions, {size}", bucket.objects, bucket.versions));
     }
     for drive in &report.drives {
-        let (bytes, garbage) = (status::bytes(drive.bytes), status::bytes(drive.garbage_bytes));
-        let (id, label, state) = (&drive.id, &drive.label, &drive.state);
-        let counted = format!("{} chunks, {bytes}; garbage: {} chunks, {garbage}", drive.chunks, drive.garbage_chunks);
-        let held = drive.inventory.as_ref().map_or_else(String::new, |held| {
-            let (present, unnamed) = (held.present, held.unnamed);
-            format!("; the drive has {present} of them, {} of the garbage, {unnamed} that no row names", held.garbage)
+        let AuditedDrive { id, label, state, chunks, garbage_chunks, .. } = drive;
+        let (size, garbage) = (bytes(drive.bytes), bytes(drive.garbage_bytes));
+        let on_disk = drive.inventory.as_ref().map_or_else(String::new, |found| {
+            format!(
+                "; on disk: {} referenced, {} garbage, {} unreferenced",
+                found.present, found.garbage, found.unreferenced
+            )
         });
-        line(format!("  drive {id} ({label}, {state}): {counted}{held}"));
+        text.line(format!("  drive {label} ({id}, {state}): {chunks} chunks, {size}; garbage: {garbage_chunks} chunks, {garbage}{on_disk}"));
     }
-    text
+    text.into()
 }
 
-/// What is wrong with what a drive holds.
-fn problem(drive: &Drive) -> Option<String> {
-    let held = drive.inventory.as_ref()?;
-    match (&held.problem, held.missing) {
-        (Some(problem), _) => Some(format!("could not be compared: {problem}")),
-        (None, 0) => None,
-        (None, missing) => Some(format!("{missing} chunks are missing")),
-    }
+fn drive_problem(drive: &AuditedDrive) -> Option<String> {
+    let inventory = drive.inventory.as_ref()?;
+    let problem = match (&inventory.problem, inventory.missing) {
+        (Some(problem), _) => format!("could not be checked: {problem}"),
+        (None, 0) => return None,
+        (None, missing) => format!("{missing} chunks are missing"),
+    };
+    Some(format!("drive {} ({}): {problem}", drive.label, drive.id))
 }

@@ -1,26 +1,153 @@
-//! `cairn bench`: flags to a plan, a plan to a report.
+//! `cairn bench`: runs the workload generator and prints its report.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
+use anyhow::Context as _;
+use cairn_admin_api::client::Trust;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
-use cairn_loadgen::Server;
 use cairn_loadgen::progress::Progress;
+use cairn_loadgen::quantity::{parse_duration, parse_size};
 use cairn_loadgen::signature::Key;
+use cairn_loadgen::{Mix, Plan, Server, Workload};
+use clap::{Args, ValueEnum};
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::{AdminArgs, BenchArgs};
-use crate::client::target::TargetError;
-use crate::client::trust;
-use crate::client::{Target, Trust};
+use crate::connection::{ConnectionArgs, DiscoveryError};
+use crate::output;
 
-/// Runs a load and prints what came of it. Fails where a single operation did: figures of errors are no figures.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum WorkloadArg {
+    /// Upload new objects
+    Put,
+    /// Download random objects
+    Get,
+    /// Mix GET, HEAD, PUT and DELETE requests
+    Mixed,
+    /// Send HEAD requests for random objects
+    Stat,
+    /// List the bucket repeatedly, 1,000 keys per page
+    List,
+    /// Delete each object once, then stop
+    Delete,
+    /// Upload objects in parts, one part at a time
+    Multipart,
+}
+
+impl From<WorkloadArg> for Workload {
+    fn from(workload: WorkloadArg) -> Self {
+        match workload {
+            WorkloadArg::Put => Self::Put,
+            WorkloadArg::Get => Self::Get,
+            WorkloadArg::Mixed => Self::Mixed,
+            WorkloadArg::Stat => Self::Stat,
+            WorkloadArg::List => Self::List,
+            WorkloadArg::Delete => Self::Delete,
+            WorkloadArg::Multipart => Self::Multipart,
+        }
+    }
+}
+
+#[derive(Debug, Args)]
+pub struct BenchArgs {
+    /// Workload to run
+    #[arg(value_enum)]
+    workload: WorkloadArg,
+    /// URL of any S3 server
+    #[arg(long, value_name = "URL")]
+    endpoint: Option<String>,
+    /// Access key
+    #[arg(long, value_name = "ID", env = "AWS_ACCESS_KEY_ID", hide_env_values = true)]
+    access_key: Option<String>,
+    /// Secret key. Prefer the environment variable, because other users can see command lines
+    #[arg(long, value_name = "SECRET", env = "AWS_SECRET_ACCESS_KEY", hide_env_values = true)]
+    secret_key: Option<String>,
+    /// Directory of a local Cairn server, instead of an endpoint and keys [default: ./cairn-data]
+    #[arg(long, value_name = "DIR", conflicts_with = "endpoint")]
+    dir: Option<PathBuf>,
+    /// CA certificates (PEM) for verifying the server [default: the system's roots]
+    #[arg(long, value_name = "FILE", env = "CAIRN_CA")]
+    ca: Option<PathBuf>,
+    /// Skip certificate verification, which allows man-in-the-middle attacks
+    #[arg(long, conflicts_with = "ca")]
+    insecure: bool,
+    /// Object size
+    #[arg(long, default_value = "10MiB", value_name = "SIZE", value_parser = parse_size)]
+    size: u64,
+    /// Number of concurrent requests, each on its own connection
+    #[arg(long, default_value_t = 20, value_name = "N")]
+    concurrency: usize,
+    /// Length of the run
+    #[arg(long, default_value = "60s", value_name = "TIME", value_parser = parse_duration)]
+    duration: Duration,
+    /// Number of objects to upload before the run; for put and multipart, the most to upload in total [default: up to
+    /// 2,500 or 1 GiB; unlimited for put and multipart]
+    #[arg(long, value_name = "N")]
+    objects: Option<u64>,
+    /// Part size, for multipart [default: 5MiB]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    part_size: Option<u64>,
+    /// Weights of GET/HEAD/PUT/DELETE, for mixed [default: 45/30/15/10]
+    #[arg(long, value_name = "SHARES")]
+    mix: Option<Mix>,
+    /// Verify the content of every download, for get and mixed
+    #[arg(long)]
+    verify: bool,
+    /// Sign payloads with SHA-256, as most clients do over plain HTTP. The server must then hash them
+    #[arg(long)]
+    sign_body: bool,
+    /// Bucket to use, created if missing. Only this run's objects are deleted from it [default: a new bucket]
+    #[arg(long, value_name = "NAME")]
+    bucket: Option<String>,
+    /// Keep the bucket and objects afterwards
+    #[arg(long)]
+    keep: bool,
+    /// Timeout for each operation
+    #[arg(long, default_value = "30s", value_name = "TIME", value_parser = parse_duration)]
+    timeout: Duration,
+    /// Region for SigV4 signatures
+    #[arg(long, default_value = "us-east-1", value_name = "NAME")]
+    region: String,
+    /// Number of client threads. One handles about 60,000 requests per second [default: a quarter of the cores]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
+    threads: Option<u16>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    /// Do not print progress
+    #[arg(long)]
+    quiet: bool,
+}
+
+impl BenchArgs {
+    fn plan(&self) -> Plan {
+        Plan {
+            workload: self.workload.into(),
+            size: self.size,
+            concurrency: self.concurrency,
+            duration: self.duration,
+            objects: self.objects,
+            part_size: self.part_size,
+            mix: self.mix,
+            verify: self.verify,
+            sign_body: self.sign_body,
+            bucket: self.bucket.clone(),
+            keep: self.keep,
+            timeout: self.timeout,
+            region: self.region.clone(),
+        }
+    }
+}
+
+/// Fails if any operation failed, because the measurements are then unreliable.
 pub fn run(args: &BenchArgs) -> anyhow::Result<ExitCode> {
     let plan = args.plan();
     plan.check()?;
     let server = target(args)?;
     let progress = if args.quiet { Progress::Silent } else { Progress::Shown };
-    let finished = runtime(args)?.block_on(async {
+    let outcome = runtime(args)?.block_on(async {
         let stop = CancellationToken::new();
         let interrupted = {
             let stop = stop.clone();
@@ -31,49 +158,68 @@ pub fn run(args: &BenchArgs) -> anyhow::Result<ExitCode> {
             })
         };
         let clock = SystemClock::start();
-        let finished = cairn_loadgen::run(plan, &server, clock, &SystemEntropy, progress, stop).await;
+        let outcome = cairn_loadgen::run(plan, &server, clock, &SystemEntropy, progress, stop).await;
         interrupted.abort();
-        finished
+        outcome
     })?;
-    let report = &finished.report;
-    if args.json {
-        println!("{}", serde_json::to_string_pretty(report)?);
-    } else {
-        print!("{}", report.text());
+    let report = &outcome.report;
+    output::print(args.json, report, report.text())?;
+    if let Some((bucket, failure)) = &outcome.cleanup_error {
+        output::notice(format_args!("cannot clean up bucket {bucket}: {failure}"));
     }
-    if let Some((bucket, failure)) = &finished.left {
-        eprintln!("cairn: bucket {bucket} could not be cleared: {failure}");
-    }
-    let sound = report.errors == 0 && finished.left.is_none();
-    Ok(if sound { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let succeeded = report.errors == 0 && outcome.cleanup_error.is_none();
+    Ok(if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// The server and the key: both by flags or variables, or both as a directory of this machine says.
+/// Takes the endpoint and keys from flags or the environment, or else from a local server's directory.
 fn target(args: &BenchArgs) -> anyhow::Result<Server> {
-    let typed = args.access_key.clone().zip(args.secret_key.clone());
+    let key = args.access_key.clone().zip(args.secret_key.clone());
     let server = |endpoint: String, (access_key, secret_key), trust: Trust| {
-        let trust = if args.insecure { Trust::Anybody } else { trust };
-        let tls = if endpoint.starts_with("https:") { trust.config()? } else { trust::nobody() };
+        let trust = if args.insecure { Trust::Insecure } else { trust };
+        let tls = if endpoint.starts_with("https:") { trust.config()? } else { Trust::plaintext() };
         Ok(Server { endpoint, key: Key { access_key, secret_key }, tls })
     };
-    if let (Some(endpoint), Some(key)) = (&args.endpoint, typed) {
+    if let (Some(endpoint), Some(key)) = (&args.endpoint, key) {
         return server(endpoint.clone(), key, args.ca.clone().map_or(Trust::System, Trust::Authorities));
     }
-    let asked = AdminArgs { dir: args.dir.clone(), endpoint: args.endpoint.clone(), ca: args.ca.clone(), json: false };
-    let found = Target::find(&asked).map_err(|error| match error {
-        TargetError::NoKey => anyhow::anyhow!("{error}, or give --access-key and --secret-key"),
+    let connection =
+        ConnectionArgs { dir: args.dir.clone(), endpoint: args.endpoint.clone(), ca: args.ca.clone(), json: false };
+    let targets = connection.targets().map_err(|error| match error {
+        DiscoveryError::NoCredentials => anyhow::anyhow!("{error}, or pass --access-key and --secret-key"),
         other => other.into(),
     })?;
-    // Where several processes serve, the first of them bears the load: the others can be named as endpoints.
-    let found = found.into_iter().next().ok_or_else(|| anyhow::anyhow!("nobody serves there"))?;
-    server(found.endpoint, (found.credentials.access_key, found.credentials.secret_key), found.trust)
+    // With several processes, use the first; `--endpoint` selects another.
+    let target = targets.into_iter().next().context("no local node serves S3")?;
+    server(target.endpoint, (target.access_key, target.secret_key), target.trust)
 }
 
-/// Few threads: the server that is measured often stands on the same machine.
+/// Uses few threads by default, because the server often runs on the same machine.
 fn runtime(args: &BenchArgs) -> std::io::Result<tokio::runtime::Runtime> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     match args.threads.map_or((cores / 4).max(1), usize::from) {
         1 => tokio::runtime::Builder::new_current_thread().enable_all().build(),
         threads => tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::{Command, parse};
+
+    #[test]
+    fn defaults_and_invalid_flags() {
+        let plan = |line: &str| match parse(line).unwrap() {
+            Command::Bench(args) => args.plan(),
+            other => panic!("{other:?}"),
+        };
+        let default = plan("cairn bench mixed");
+        assert_eq!((default.size, default.concurrency, default.mix().get), (10 << 20, 20, 45));
+        assert_eq!(default.check(), Ok(()));
+        assert_eq!(plan("cairn bench get --size 4KiB").size, 4096);
+        for invalid in
+            ["--size x", "--duration soon", "--mix 1/2", "--threads 0", "--size 1 --dir x --endpoint http://y"]
+        {
+            assert!(parse(&format!("cairn bench put {invalid}")).is_err(), "{invalid}");
+        }
     }
 }

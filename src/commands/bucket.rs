@@ -1,79 +1,161 @@
-//! `cairn bucket`: asks page by page, and prints.
+//! `cairn bucket`: usage, quotas and the per-user bucket limit.
 
-use cairn_core::WallTime;
-use cairn_core::clock::SystemClock;
-use comfy_table::{CellAlignment, Table, presets};
+use std::process::ExitCode;
 
-use crate::cli::{AdminArgs, QuotaArgs};
-use crate::client::{self, Question, Target};
-use crate::output::status;
-use cairn_node::admin::bucket::quota::QUOTA_PATH;
-use cairn_node::admin::bucket::{BUCKETS_PATH, Bucket, Page};
-use cairn_node::admin::calendar;
+use anyhow::Context as _;
+use cairn_admin_api::api::bucket::{
+    Bucket, BucketLimitRequest, ListBucketsRequest, SetBucketLimitRequest, SetQuotaRequest,
+};
+use cairn_admin_api::endpoints;
+use cairn_loadgen::quantity::parse_size;
+use cairn_node::format::bytes;
+use clap::{Args, Subcommand};
 
-/// All buckets, or the one of a name.
-pub async fn list(args: &AdminArgs, name: Option<&str>) -> anyhow::Result<Vec<Bucket>> {
-    let targets = Target::find(args)?;
-    let clock = SystemClock::start();
-    let (mut found, mut after) = (Vec::new(), String::new());
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Table, duration};
+
+#[derive(Debug, Subcommand)]
+pub enum BucketCommand {
+    /// List buckets with their exact object counts, sizes and quotas
+    #[command(after_help = "Examples:\n  cairn bucket ls\n  cairn bucket ls --endpoint http://127.0.0.1:9000 --json")]
+    Ls(ConnectionArgs),
+    /// Show the usage of one bucket
+    #[command(after_help = "Example:\n  cairn bucket usage photos --json")]
+    Usage {
+        /// Bucket name
+        bucket: String,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+    /// Show or set a bucket's quota
+    ///
+    /// A write that would exceed the quota fails with QuotaExceeded (403). The quota is checked at commit, so it is exact.
+    /// Existing objects are kept, and requests that reduce usage always succeed.
+    #[command(
+        after_help = "Examples:\n  cairn bucket quota photos --bytes 500GiB --objects 1000000\n  cairn bucket quota photos          # show the quota\n  cairn bucket quota photos --none"
+    )]
+    Quota(QuotaArgs),
+    /// Show or set how many buckets a user may own
+    ///
+    /// The default is 10000. Creating more fails with TooManyBuckets (400); existing buckets are kept. Root keys have no limit.
+    #[command(
+        after_help = "Examples:\n  cairn bucket limit\n  cairn bucket limit --max 100\n  cairn bucket limit --user ACCESS_KEY --max 0"
+    )]
+    Limit(LimitArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct QuotaArgs {
+    /// Bucket name
+    bucket: String,
+    /// Maximum total size of all versions and of the parts of incomplete uploads, such as 500GiB
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    bytes: Option<u64>,
+    /// Maximum number of versions, delete markers, incomplete uploads and parts [default with --bytes: one per 512 bytes, at least 20000]
+    #[arg(long, value_name = "N")]
+    objects: Option<u64>,
+    /// Remove the quota
+    #[arg(long, conflicts_with_all = ["bytes", "objects"])]
+    none: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct LimitArgs {
+    /// The user's access key [default: all users without their own limit]
+    #[arg(long, value_name = "ACCESS_KEY")]
+    user: Option<String>,
+    /// Set the limit
+    #[arg(long, value_name = "N")]
+    max: Option<u64>,
+    /// Remove the limit that was set, so that the default applies
+    #[arg(long, conflicts_with = "max")]
+    reset: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+pub async fn run(command: BucketCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        BucketCommand::Ls(args) => {
+            let buckets = list(&args).await?;
+            output::print(args.json, &buckets, render(&buckets))?;
+        }
+        BucketCommand::Usage { bucket, connection } => print_one(&connection, &find(&connection, &bucket).await?)?,
+        BucketCommand::Quota(args) => print_one(&args.connection, &quota(&args).await?)?,
+        BucketCommand::Limit(args) => limit(args).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn list(connection: &ConnectionArgs) -> anyhow::Result<Vec<Bucket>> {
+    let client = connection.client()?;
+    let (mut buckets, mut after) = (Vec::new(), None);
     loop {
-        let query = client::query(&[("after", &after)]);
-        let answer = client::one_of(&targets, Question::get(BUCKETS_PATH, &query), &*clock).await?;
-        let page: Page = serde_json::from_slice(&answer)?;
-        found.extend(page.buckets.into_iter().filter(|bucket| name.is_none_or(|name| name == bucket.name)));
-        match page.next {
-            Some(next) => after = next,
-            None => break,
+        let page = client.call(endpoints::LIST_BUCKETS, &ListBucketsRequest { after }).await?;
+        buckets.extend(page.buckets);
+        after = page.next;
+        if after.is_none() {
+            return Ok(buckets);
         }
     }
-    anyhow::ensure!(name.is_none() || !found.is_empty(), "there is no bucket {}", name.unwrap_or_default());
-    Ok(found)
 }
 
-/// Says how much a bucket may hold; where nothing is asked for, only looks.
-pub async fn quota(args: &QuotaArgs) -> anyhow::Result<Bucket> {
-    let number =
-        |most: Option<u64>| if args.none { Some("none".to_owned()) } else { most.map(|most| most.to_string()) };
-    let (bytes, objects) = (number(args.bytes), number(args.objects));
-    if bytes.is_none() && objects.is_none() {
-        return Ok(list(&args.server, Some(&args.bucket)).await?.remove(0));
+async fn find(connection: &ConnectionArgs, name: &str) -> anyhow::Result<Bucket> {
+    let bucket = list(connection).await?.into_iter().find(|bucket| bucket.name == name);
+    bucket.with_context(|| format!("there is no bucket {name}"))
+}
+
+/// Applies the quota flags, if there are any, and returns the bucket.
+async fn quota(args: &QuotaArgs) -> anyhow::Result<Bucket> {
+    let change = |limit: Option<u64>| if args.none { Some(None) } else { limit.map(Some) };
+    let request =
+        SetQuotaRequest { bucket: args.bucket.clone(), bytes: change(args.bytes), objects: change(args.objects) };
+    if request.bytes.is_none() && request.objects.is_none() {
+        return find(&args.connection, &args.bucket).await;
     }
-    let mut pairs = vec![("bucket", &*args.bucket)];
-    pairs.extend(bytes.as_deref().map(|bytes| ("bytes", bytes)));
-    pairs.extend(objects.as_deref().map(|objects| ("objects", objects)));
-    let (targets, query) = (Target::find(&args.server)?, client::query(&pairs));
-    let question = Question::change(QUOTA_PATH, &query);
-    Ok(serde_json::from_slice(&client::one_of(&targets, question, &*SystemClock::start()).await?)?)
+    Ok(args.connection.client()?.call(endpoints::SET_QUOTA, &request).await?)
 }
 
-fn in_words(bucket: &Bucket) -> String {
-    let bytes = bucket.quota_bytes.map(status::bytes);
-    let objects = bucket.quota_objects.map(|objects| format!("{objects} objects"));
-    let limits: Vec<String> = bytes.into_iter().chain(objects).collect();
-    if limits.is_empty() { "-".to_owned() } else { limits.join(", ") }
+async fn limit(LimitArgs { user, max, reset, connection }: LimitArgs) -> anyhow::Result<()> {
+    let client = connection.client()?;
+    let response = if reset || max.is_some() {
+        client.call(endpoints::SET_BUCKET_LIMIT, &SetBucketLimitRequest { user, max }).await?
+    } else {
+        client.call(endpoints::GET_BUCKET_LIMIT, &BucketLimitRequest { user }).await?
+    };
+    let limit = format!("{} buckets{}", response.limit, if response.inherited { " (the default)" } else { "" });
+    let text = match response.user.as_ref().zip(response.buckets) {
+        Some((user, buckets)) => format!("{user} may own {limit} and owns {buckets}\n"),
+        None => format!("Users without their own limit may own {limit}\n"),
+    };
+    Ok(output::print(connection.json, &response, text)?)
 }
 
-/// Buckets for a person.
-pub fn show(buckets: &[Bucket]) -> String {
+fn print_one(connection: &ConnectionArgs, bucket: &Bucket) -> std::io::Result<()> {
+    output::print(connection.json, bucket, render(std::slice::from_ref(bucket)))
+}
+
+fn render(buckets: &[Bucket]) -> String {
     if buckets.is_empty() {
         return "there are no buckets\n".to_owned();
     }
-    let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
-    table.set_header(["BUCKET", "OBJECTS", "VERSIONS", "SIZE", "QUOTA", "VERSIONING", "MADE"]);
+    let mut table = Table::new(&["BUCKET", "OBJECTS", "VERSIONS", "SIZE", "QUOTA", "VERSIONING", "CREATED"]);
     for bucket in buckets {
-        table.add_row([
-            bucket.name.clone(),
-            bucket.objects.to_string(),
-            bucket.versions.to_string(),
-            status::bytes(bucket.bytes),
-            in_words(bucket),
-            if bucket.locks { format!("{}, locks", bucket.versioning) } else { bucket.versioning.clone() },
-            calendar::moment(WallTime(bucket.created_ms)),
+        let objects = bucket.quota_objects.map(|objects| format!("{objects} objects"));
+        let quotas: Vec<String> = bucket.quota_bytes.map(bytes).into_iter().chain(objects).collect();
+        let quota = if quotas.is_empty() { "-".to_owned() } else { quotas.join(", ") };
+        let versioning = format!("{}{}", bucket.versioning, if bucket.object_lock { ", object lock" } else { "" });
+        table.row(&[
+            &bucket.name,
+            &bucket.objects.to_string(),
+            &bucket.versions.to_string(),
+            &bytes(bucket.bytes),
+            &quota,
+            &versioning,
+            &duration::timestamp(bucket.created_ms),
         ]);
     }
-    for column in table.column_iter_mut().skip(1).take(4) {
-        column.set_cell_alignment(CellAlignment::Right);
-    }
-    format!("{table}\n")
+    table.align_right(1..=4).render()
 }

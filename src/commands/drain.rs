@@ -1,153 +1,151 @@
-//! `cairn drive drain` and `cairn node drain`: the plan, the question, and the wait.
+//! `cairn drive drain` and `cairn node drain`: show the plan, confirm it, start the drain and optionally wait for it.
 
-use std::fmt::Write;
 use std::time::Duration;
 
-use cairn_core::clock::SystemClock;
-use cairn_repair::jobs::JobKind;
+use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
+use cairn_admin_api::api::drive::DriveState;
+use cairn_admin_api::api::repair::JobKind;
+use cairn_admin_api::client::Client;
+use cairn_admin_api::{Empty, endpoints};
+use cairn_node::format::{bytes, counted};
+use clap::Args;
 
-use crate::cli::DrainArgs;
-use crate::client::{self, Question, Target};
-use crate::output;
-use crate::output::confirm::consent;
-use crate::output::progress::Progress;
-use crate::output::status::{self, bytes, counted};
-use cairn_node::admin::STATUS_PATH;
-use cairn_node::admin::drain::{Asked, DRAIN_PATH, DrainPlan};
-use cairn_node::admin::status::Status;
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Progress, Text, duration, jobs};
 
-/// How often it is looked whether the drives are empty.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Shows the plan, asks, and does it.
-pub async fn run(args: &DrainArgs, node: bool) -> anyhow::Result<()> {
-    let targets = Target::find(&args.server)?;
-    let query = Asked { name: args.name.clone(), node, undo: args.undo }.to_query();
-    let clock = SystemClock::start();
-    let answer = client::one_of(&targets, Question::get(DRAIN_PATH, &query).about_everything(), &*clock).await?;
-    let plan: DrainPlan = serde_json::from_slice(&answer)?;
-    output::answer(args.server.json, &plan, show(&plan))?;
-    consent(args.yes || args.undo, "Go on?")?;
-    client::one_of(&targets, Question::change(DRAIN_PATH, &query), &*clock).await?;
+#[derive(Debug, Args)]
+pub struct DrainArgs {
+    /// A drive's path (ADDRESS:PATH in a cluster) or id, or a node's address or id
+    name: String,
+    /// Cancel the drain; data that has not moved stays in place
+    #[arg(long)]
+    undo: bool,
+    /// Show progress until all data has moved
+    #[arg(long, conflicts_with = "undo")]
+    wait: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+/// What [`DrainArgs::name`] refers to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    Drive,
+    Node,
+}
+
+pub async fn run(args: DrainArgs, scope: Scope) -> anyhow::Result<()> {
+    let client = args.connection.client()?;
+    let request = DrainRequest { name: args.name, node: scope == Scope::Node, undo: args.undo };
+    let plan = client.call(endpoints::PLAN_DRAIN, &request).await?;
+    output::print(args.connection.json, &plan, render_plan(&plan))?;
+    output::confirm(args.yes || args.undo, "Continue?")?;
+    client.call(endpoints::DRAIN, &request).await?;
     if args.wait {
-        wait(&targets, &plan).await?;
+        wait(&client, &plan).await?;
     }
-    if !args.server.json {
-        println!("{}", done(&plan, args.wait, node));
+    if !args.connection.json {
+        output::println(render_result(&plan, args.wait, scope));
     }
     Ok(())
 }
 
-/// The plan for a person.
-pub fn show(plan: &DrainPlan) -> String {
-    let mut text = String::new();
-    let mut line = |said: String| writeln!(text, "{said}").expect("a string takes every line");
-    let names = names(plan);
-    if plan.undo {
-        line(format!("{names} is used again; {} chunks ({}) have not left", plan.chunks, bytes(plan.bytes)));
-        return text;
-    }
-    line(format!("Draining {names}:"));
-    let time =
-        plan.seconds.map_or_else(String::new, |seconds| format!(", which takes {}", status::jobs::about(seconds)));
-    line(format!(
-        "  {} ({}) move to {}{time}",
-        counted(plan.chunks, "chunk"),
-        bytes(plan.bytes),
-        counted(plan.drives_left, "other drive")
-    ));
-    line(format!("  there is room for {}", bytes(plan.room_bytes)));
-    line(format!(
-        "  meanwhile and afterwards data survives the loss of {}, as now",
-        counted(plan.survives_drives, "drive")
-    ));
-    let (now, then) = (plan.survives_nodes_now, plan.survives_nodes_then);
-    if now > 0 {
-        line(format!("  it survives the loss of {} now, and of {then} afterwards", counted(now, "node")));
-    }
-    text
-}
-
-fn names(plan: &DrainPlan) -> String {
-    let mut labels: Vec<&str> = plan.drives.values().map(String::as_str).collect();
-    labels.sort_unstable_by_key(|label| (label.len(), *label));
-    labels.join(", ")
-}
-
-fn done(plan: &DrainPlan, waited: bool, node: bool) -> String {
-    let names = names(plan);
-    if plan.undo {
-        return format!("{names} takes data again");
-    }
-    if waited && node {
-        return format!("nothing is left on {names}; the node serves and votes until it leaves the cluster");
-    }
-    if waited {
-        return format!("nothing is left on {names}: it can be unplugged, and left out at the next start");
-    }
-    format!("{names} is being drained: `cairn status` says how far it is, --undo takes it back")
-}
-
-/// Returns when the cluster counts on none of the drives any more.
-async fn wait(targets: &[Target], plan: &DrainPlan) -> anyhow::Result<()> {
-    let (clock, mut progress) = (SystemClock::start(), Progress::shown());
+/// Waits until the cluster no longer depends on any of the plan's drives.
+async fn wait(client: &Client, plan: &DrainPlan) -> anyhow::Result<()> {
+    let mut progress = Progress::new();
     loop {
-        let answer = client::any(targets, STATUS_PATH, &*clock).await?;
-        let status: Status = serde_json::from_slice(&answer)?;
-        let left: Vec<_> = status.drives.iter().filter(|drive| plan.drives.contains_key(&drive.id)).collect();
-        // A machine that is alone has its log on some of its drives, which leaves a moment after the data.
-        let alone = status.nodes.len() == 1;
-        let logged = alone && status.metadata.roster.iter().any(|drive| plan.drives.contains_key(drive));
-        if left.is_empty() && !logged {
+        let status = client.call(endpoints::GET_STATUS, &Empty {}).await?;
+        let remaining: Vec<_> = status.drives.iter().filter(|drive| plan.drives.contains_key(&drive.id)).collect();
+        // A standalone server moves its operation log off a drive shortly after the data.
+        let standalone = status.nodes.len() == 1;
+        let holds_log = standalone && status.metadata.log_drives.iter().any(|drive| plan.drives.contains_key(drive));
+        if remaining.is_empty() && !holds_log {
             return Ok(());
         }
-        if let Some(drive) = left.iter().find(|drive| drive.state != "draining") {
-            anyhow::bail!(
-                "{} is {}: somebody else changed it, and it is not drained any more",
-                drive.label,
-                drive.state
-            );
+        if let Some(drive) = remaining.iter().find(|drive| drive.state != DriveState::Draining) {
+            anyhow::bail!("the drain was interrupted: {} is now {}", drive.label, drive.state);
         }
-        let job = status.repair.jobs.iter().find(|job| job.kind == JobKind::Drain && job.chunks_left > 0);
-        match job {
-            Some(job) => progress.left(job.chunks_left, &status::jobs::sentence(job)),
-            None if left.is_empty() => progress.say("the operation log leaves it"),
-            None => progress.say("looking at what is left"),
+        match status.repair.jobs.iter().find(|job| job.kind == JobKind::Drain && job.chunks_left > 0) {
+            Some(job) => progress.remaining(job.chunks_left, &jobs::summary(job)),
+            None if remaining.is_empty() => progress.message("moving the operation log"),
+            None => progress.message("checking for remaining data"),
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn drive_names(plan: &DrainPlan) -> String {
+    let mut names: Vec<&str> = plan.drives.values().map(String::as_str).collect();
+    names.sort_unstable_by_key(|name| (name.len(), *name));
+    names.join(", ")
+}
+
+fn render_plan(plan: &DrainPlan) -> String {
+    let (names, chunks, size) = (drive_names(plan), counted(plan.chunks, "chunk"), bytes(plan.bytes));
+    if plan.undo {
+        return format!("Canceling the drain of {names}; {chunks} ({size}) will stay in place\n");
+    }
+    let mut text = Text::default();
+    text.line(format!("Draining {names}:"));
+    let time =
+        plan.seconds.map_or_else(String::new, |seconds| format!(", which takes {}", duration::estimate(seconds)));
+    text.line(format!("  {chunks} ({size}) will move to {}{time}", counted(plan.drives_remaining, "other drive")));
+    text.line(format!("  available space: {}", bytes(plan.headroom_bytes)));
+    text.line(format!(
+        "  data survives the loss of {} during and after the drain",
+        counted(plan.survives_drives, "drive")
+    ));
+    let (now, after) = (plan.survives_nodes_now, plan.survives_nodes_after);
+    if now > 0 {
+        text.line(format!("  data survives the loss of {} now, and of {after} afterwards", counted(now, "node")));
+    }
+    text.into()
+}
+
+fn render_result(plan: &DrainPlan, finished: bool, scope: Scope) -> String {
+    let names = drive_names(plan);
+    match (finished, scope) {
+        _ if plan.undo => format!("{names} is active again"),
+        (true, Scope::Node) => format!("drained {names}; the node keeps serving and voting until it is removed"),
+        (true, Scope::Drive) => format!("drained {names}: it can be unplugged and removed from the configuration"),
+        (false, _) => format!("started draining {names}: `cairn status` shows the progress, and --undo cancels it"),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
 
     #[test]
-    fn a_plan_says_what_moves_and_what_is_survived() {
+    fn plan_shows_data_to_move_and_redundancy() {
         let plan = DrainPlan {
-            drives: BTreeMap::from([("a1".to_owned(), "disk-3".to_owned())]),
+            drives: [("a1".to_owned(), "disk-3".to_owned())].into(),
             undo: false,
             chunks: 1200,
             bytes: 3 << 30,
-            drives_left: 6,
-            room_bytes: 40 << 30,
+            drives_remaining: 6,
+            headroom_bytes: 40 << 30,
             seconds: Some(60),
             survives_drives: 2,
             survives_nodes_now: 1,
-            survives_nodes_then: 0,
+            survives_nodes_after: 0,
         };
-        let text = show(&plan);
-        for said in
-            ["disk-3", "1200 chunks (3.0 GiB) move to 6 other", "about 60 s", "room for 40.0 GiB", "of 0 afterwards"]
+        let text = render_plan(&plan);
+        for expected in
+            ["disk-3", "1200 chunks (3.0 GiB) will move to 6 other", "about 60 s", "space: 40.0 GiB", "of 0 afterwards"]
         {
-            assert!(text.contains(said), "{said:?} is missing in: {text}");
+            assert!(text.contains(expected), "{expected:?} is missing in: {text}");
         }
-        let alone = show(&DrainPlan { survives_nodes_now: 0, ..plan.clone() });
-        assert!(alone.contains("2 drives, as now") && !alone.contains("nodes"), "{alone}");
-        assert!(done(&plan, true, false).contains("unplugged") && !done(&plan, true, true).contains("unplugged"));
-        let undone = show(&DrainPlan { undo: true, ..plan });
-        assert!(undone.contains("used again") && !undone.contains("move"), "{undone}");
+        let standalone = render_plan(&DrainPlan { survives_nodes_now: 0, ..plan.clone() });
+        assert!(standalone.contains("2 drives during and after") && !standalone.contains("nodes"), "{standalone}");
+        assert!(render_result(&plan, true, Scope::Drive).contains("unplugged"));
+        assert!(!render_result(&plan, true, Scope::Node).contains("unplugged"));
+        let undone = render_plan(&DrainPlan { undo: true, ..plan });
+        assert!(undone.contains("Canceling") && !undone.contains("move"), "{undone}");
     }
 }

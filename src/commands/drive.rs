@@ -1,99 +1,191 @@
-//! `cairn scrub` and `cairn drive identify`: ask, and print.
+//! `cairn drive`: lists, adds, replaces, drains and identifies drives.
 
-use std::fmt::Write;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 
+use cairn_admin_api::api::drive::{
+    AddDriveRequest, Drive, DriveLocation, DriveReport, EngineStats, IdentifyRequest, PhysicalDisk,
+};
+use cairn_admin_api::client::Client;
+use cairn_admin_api::{Empty, endpoints};
 use cairn_core::clock::SystemClock;
-use comfy_table::{Table, presets};
+use cairn_node::format::bytes;
+use clap::Subcommand;
 
-use crate::cli::AdminArgs;
-use crate::client::{self, Question, Target};
-use crate::output::status;
-use cairn_node::admin::calendar;
-use cairn_node::admin::drive::{Answers, IDENTIFY_PATH, OnSite, SCRUB_PATH};
-use cairn_node::drives::device::{Disk, Hardware};
+use super::drain::{self, DrainArgs};
+use crate::connection::ConnectionArgs;
+use crate::output::cluster::{drive_table, print_no_quorum};
+use crate::output::{self, Table, Text, or_dash};
 
-/// How far all scrubs are.
-pub async fn scrubs(args: &AdminArgs) -> anyhow::Result<Answers> {
-    asked(args, Question::get(SCRUB_PATH, "")).await
+#[derive(Debug, Subcommand)]
+pub enum DriveCommand {
+    /// List drives with their state, usage, latency and scrub progress
+    ///
+    /// Exit code: 0 on success, 3 if there is no quorum and the list may be stale, 1 if no node responds.
+    #[command(after_help = "Example:\n  cairn drive ls")]
+    Ls(ConnectionArgs),
+    /// Add a drive to a running server or node
+    #[command(after_help = "Example:\n  cairn drive add /srv/disk-7 && cairn rebalance plan")]
+    Add {
+        /// An existing, empty directory on the new disk
+        new: PathBuf,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+    /// Replace a failed drive and rebuild its data
+    ///
+    /// Send this command to the node that has the new disk. The old drive is declared lost and cannot be used again.
+    #[command(
+        after_help = "Examples:\n  cairn drive replace disk-3 /srv/disk-7 --dir /var/lib/cairn\n  cairn drive replace disk-a /srv/disk-c --endpoint http://10.0.0.1:9000    # a cluster node"
+    )]
+    Replace {
+        /// The failed drive: its path (ADDRESS:PATH in a cluster), a unique suffix of the path, or its id
+        old: String,
+        /// An existing, empty directory on the new disk
+        new: PathBuf,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+    /// Move all data off a drive so that it can be removed
+    ///
+    /// Shows the plan and asks for confirmation. Reads and writes continue, and redundancy is not reduced. Fails if too few drives
+    /// or too little space would remain.
+    ///
+    /// Exit code: 0 on success, 1 if nothing was changed.
+    #[command(
+        after_help = "Examples:\n  cairn drive drain disk-3 --wait\n  cairn drive drain disk-3 --undo\n  cairn drive drain disk-3 --yes --json    # for scripts"
+    )]
+    Drain(DrainArgs),
+    /// Show a drive's filesystem, device, model and serial number
+    #[command(after_help = "Example:\n  cairn drive identify /srv/disk-3")]
+    Identify {
+        /// The drive: its path (ADDRESS:PATH in a cluster), a unique suffix of the path, or its id
+        drive: String,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
 }
 
-/// Has a pass begun on one drive, or on all.
-pub async fn scrub(args: &AdminArgs, drive: Option<&str>, bytes_per_second: u64) -> anyhow::Result<Answers> {
-    let query =
-        client::query(&[("bytes_per_second", &bytes_per_second.to_string()), ("drive", drive.unwrap_or_default())]);
-    asked(args, Question::change(SCRUB_PATH, &query)).await
-}
-
-/// Which disk a drive is.
-pub async fn identify(args: &AdminArgs, drive: &str) -> anyhow::Result<OnSite> {
-    let answers = asked(args, Question::get(IDENTIFY_PATH, &client::query(&[("drive", drive)]))).await?;
-    match (answers.drives.into_iter().next(), answers.silent.into_iter().next()) {
-        (Some(found), _) => Ok(found),
-        (None, Some((node, why))) => anyhow::bail!("its node {node} cannot be asked: {why}"),
-        (None, None) => anyhow::bail!("no node says that it has {drive}: it is not here"),
+pub async fn run(command: DriveCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        DriveCommand::Ls(args) => match args.client()?.call(endpoints::GET_STATUS, &Empty {}).await {
+            Ok(status) => output::print(args.json, &status.drives, render_list(&status.drives))?,
+            Err(error) => return print_no_quorum(args.json, error, |report| render_list(&report.drives)),
+        },
+        DriveCommand::Add { new, connection } => add(&connection, &new, None).await?,
+        DriveCommand::Replace { old, new, connection } => add(&connection, &new, Some(old)).await?,
+        DriveCommand::Drain(args) => drain::run(args, drain::Scope::Drive).await?,
+        DriveCommand::Identify { drive, connection } => {
+            let reports =
+                connection.client()?.call(endpoints::IDENTIFY_DRIVE, &IdentifyRequest { drive: drive.clone() }).await?;
+            match (reports.drives.first(), reports.unreachable.first_key_value()) {
+                (Some(report), _) => output::print(connection.json, report, render_location(report))?,
+                (None, Some((node, error))) => anyhow::bail!("the drive's node {node} is unreachable: {error}"),
+                (None, None) => anyhow::bail!("no node has drive {drive} open"),
+            }
+        }
     }
+    Ok(ExitCode::SUCCESS)
 }
 
-async fn asked(args: &AdminArgs, question: Question<'_>) -> anyhow::Result<Answers> {
-    let answer = client::one_of(&Target::find(args)?, question, &*SystemClock::start()).await?;
-    Ok(serde_json::from_slice(&answer)?)
+/// The path is only meaningful on one node, so this request never fails over.
+async fn add(connection: &ConnectionArgs, path: &Path, replaces: Option<String>) -> anyhow::Result<()> {
+    // The server has a different working directory.
+    let request = AddDriveRequest { path: std::path::absolute(path)?, replaces };
+    let targets = connection.local_targets()?;
+    anyhow::ensure!(
+        targets.len() == 1,
+        "several nodes run on this machine: select one with --endpoint (see `cairn node ls`)"
+    );
+    let added = Client::new(targets, SystemClock::start()).call(endpoints::ADD_DRIVE, &request).await?;
+    let mut text = Text::default();
+    let replaced =
+        added.replaced.as_ref().map_or_else(String::new, |old| format!(" and replaces {old}, which is lost"));
+    text.line(format!("{} is drive {}{replaced}", added.label, added.drive));
+    for note in &added.notes {
+        text.line(format!("  {note}"));
+    }
+    Ok(output::print(connection.json, &added, text.into())?)
 }
 
-/// Scrubs for a person.
-pub fn show_scrubs(answers: &Answers) -> String {
-    let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
-    table.set_header(["DRIVE", "PASS", "BEGAN", "READ", "OF", "DAMAGED", "NODE"]);
-    for said in &answers.drives {
-        let scrub = said.scrub.as_ref();
-        let number =
-            |of: &dyn Fn(&cairn_node::admin::status::engine::Scrub) -> String| scrub.map_or_else(|| "-".to_owned(), of);
-        table.add_row([
-            named(said),
-            number(&|scrub| format!("{}{}", scrub.pass, if scrub.finished { ", done" } else { "" })),
-            number(&|scrub| calendar::moment(cairn_core::WallTime(scrub.began_ms))),
-            number(&|scrub| status::bytes(scrub.bytes)),
-            status::bytes(said.live_bytes),
-            number(&|scrub| scrub.damaged.to_string()),
-            said.node.clone(),
+/// The drive table, followed by engine statistics for the drives of the reporting node.
+fn render_list(drives: &[Drive]) -> String {
+    let local: Vec<_> = drives.iter().filter_map(|drive| Some((drive, drive.engine.as_ref()?))).collect();
+    let mut text = Text::default();
+    text.append(&drive_table(drives));
+    if local.is_empty() {
+        return text.into();
+    }
+    let mut table =
+        Table::new(&["DRIVE", "LIVE", "PREALLOCATED", "DEAD", "PUT p50/p99", "GET p50/p99", "ERRORS", "SCRUB"]);
+    for (drive, engine) in &local {
+        table.row(&[
+            &drive.label,
+            &bytes(engine.live_bytes),
+            &bytes(engine.free_bytes),
+            &bytes(engine.dead_bytes),
+            &latency(engine, "put"),
+            &latency(engine, "get"),
+            &drive.errors.to_string(),
+            &scrub_progress(engine),
         ]);
     }
-    let mut text: String = table.lines().map(|line| format!("{}\n", line.trim_end())).collect();
-    for (node, why) in &answers.silent {
-        writeln!(text, "node {node} does not answer: {why}").expect("a string takes every line");
+    text.line("");
+    text.append(&table.align_right(1..=6).render());
+    for (drive, engine) in local {
+        for warning in &engine.filesystem_warnings {
+            text.line(format!("The filesystem of {}: {warning}", drive.label));
+        }
     }
-    text
+    text.into()
 }
 
-/// A disk for a person.
-pub fn show_disk(said: &OnSite) -> String {
-    let mut text = String::new();
-    let mut line = |name: &str, what: String| {
-        writeln!(text, "{name:<11} {what}").expect("a string takes every line");
-    };
-    line("Drive", format!("{} ({})", named(said), said.drive));
-    line("Node", said.node.clone());
-    let Some(Disk { directory, problem, mount, disks }) = &said.disk else { return text };
-    let no_disk = if problem.is_some() { "not identified" } else { "the system does not tell" };
-    let problem = problem.as_ref().map_or_else(String::new, |problem| format!(": {problem}"));
-    line("Directory", format!("{}{problem}", directory.display()));
-    if let Some(mount) = mount {
-        line("Filesystem", format!("{} of {}, mounted at {}", mount.kind, mount.device, mount.at.display()));
+fn latency(engine: &EngineStats, operation: &str) -> String {
+    let millis = |micros: u64| micros as f64 / 1000.0;
+    let latency = engine.latencies.get(operation);
+    or_dash(latency.map(|latency| format!("{:.1}/{:.1} ms", millis(latency.p50_us), millis(latency.p99_us))))
+}
+
+fn scrub_progress(engine: &EngineStats) -> String {
+    let Some(scrub) = &engine.scrub else { return "not started".to_owned() };
+    let damaged = if scrub.damaged > 0 { format!(", {} damaged", scrub.damaged) } else { String::new() };
+    if scrub.finished {
+        return format!("pass {} done{damaged}", scrub.pass);
     }
-    for Hardware { name, model, serial, bytes } in disks {
-        let model = model.as_ref().map_or_else(String::new, |model| format!(", {model}"));
-        let serial = serial.as_ref().map_or_else(|| ", no serial number told".to_owned(), |s| format!(", serial {s}"));
-        line(
-            "Disk",
-            format!("{name}{model}{serial}{}", bytes.map_or_else(String::new, |b| format!(", {}", status::bytes(b)))),
+    // Approximate, because the amount of live data changes during a pass.
+    let percent = (scrub.bytes * 100 / engine.live_bytes.max(1)).min(99);
+    format!("pass {}, {percent} %{damaged}", scrub.pass)
+}
+
+/// The drive's label, or else its id.
+pub fn report_name(report: &DriveReport) -> &str {
+    if report.label.is_empty() { &report.drive } else { &report.label }
+}
+
+fn render_location(report: &DriveReport) -> String {
+    let mut text = Text::default();
+    let mut field = |label: &str, value: String| text.line(format!("{label:<11} {value}"));
+    field("Drive", format!("{} ({})", report_name(report), report.drive));
+    field("Node", report.node.clone());
+    let Some(DriveLocation { directory, problem, mount, disks }) = &report.disk else { return text.into() };
+    let suffix = problem.as_ref().map_or_else(String::new, |problem| format!(": {problem}"));
+    field("Directory", format!("{}{suffix}", directory.display()));
+    if let Some(mount) = mount {
+        field(
+            "Filesystem",
+            format!("{} on {}, mounted at {}", mount.filesystem, mount.device, mount.mount_point.display()),
         );
     }
-    if disks.is_empty() {
-        line("Disk", no_disk.to_owned());
+    for PhysicalDisk { name, model, serial, bytes: size } in disks {
+        let serial = format!("serial {}", serial.as_deref().unwrap_or("unknown"));
+        let parts = [Some(name.clone()), model.clone(), Some(serial), size.map(bytes)];
+        field("Disk", parts.into_iter().flatten().collect::<Vec<_>>().join(", "));
     }
-    text
-}
-
-fn named(said: &OnSite) -> String {
-    if said.label.is_empty() { said.drive.clone() } else { said.label.clone() }
+    if disks.is_empty() {
+        field(
+            "Disk",
+            if problem.is_some() { "not identified" } else { "not reported by the operating system" }.to_owned(),
+        );
+    }
+    text.into()
 }

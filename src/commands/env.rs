@@ -1,24 +1,23 @@
-//! `cairn env`: the environment variables with which S3 clients reach a server as root.
+//! `cairn env`: prints the environment variables with which S3 clients connect as root.
 
 use std::collections::BTreeMap;
+use std::process::ExitCode;
 
 use anyhow::Context as _;
+use cairn_admin_api::client::signature::REGION;
 
-use crate::cli::AdminArgs;
-use crate::client::Target;
+use crate::connection::ConnectionArgs;
+use crate::output;
 
-/// The variables by name.
-pub fn variables(args: &AdminArgs) -> anyhow::Result<BTreeMap<&'static str, String>> {
-    let target = Target::local(args)?.into_iter().next().context("no node here serves S3")?;
-    Ok(BTreeMap::from([
-        ("AWS_ACCESS_KEY_ID", target.credentials.access_key),
-        ("AWS_SECRET_ACCESS_KEY", target.credentials.secret_key),
+pub fn run(args: &ConnectionArgs) -> anyhow::Result<ExitCode> {
+    let target = args.local_targets()?.into_iter().next().context("no local node serves S3")?;
+    let variables = BTreeMap::from([
+        ("AWS_ACCESS_KEY_ID", target.access_key),
+        ("AWS_SECRET_ACCESS_KEY", target.secret_key),
         ("AWS_ENDPOINT_URL", target.endpoint),
-        ("AWS_DEFAULT_REGION", crate::client::signature::REGION.to_owned()),
-    ]))
-}
-
-/// The variables as commands for a POSIX shell.
-pub fn exports(variables: &BTreeMap<&'static str, String>) -> String {
-    variables.iter().map(|(name, value)| format!("export {name}='{}'\n", value.replace('\'', r"'\''"))).collect()
+        ("AWS_DEFAULT_REGION", REGION.to_owned()),
+    ]);
+    let exports = variables.iter().map(|(name, value)| format!("export {name}='{}'\n", value.replace('\'', r"'\''")));
+    output::print(args.json, &variables, exports.collect())?;
+    Ok(ExitCode::SUCCESS)
 }

@@ -1,81 +1,97 @@
-//! `cairn log tail`: asks page by page and prints a line for each change.
+//! `cairn log tail`: prints the operation log, one line per operation.
 
 use std::io::{self, Write};
+use std::process::ExitCode;
 
-use cairn_core::clock::SystemClock;
+use cairn_admin_api::api::WAIT_SECONDS_MAX;
+use cairn_admin_api::api::log::{LogChange, LogOutcome, LogRequest, is_bucket_filter};
+use cairn_admin_api::endpoints;
+use clap::{Args, Subcommand};
 
-use crate::cli::LogTailArgs;
-use crate::client::{self, Question, Target};
-use cairn_node::admin::log::{Asked, Change, Effect, LOG_PATH, Page, WAIT_MAX};
+use crate::connection::ConnectionArgs;
+use crate::output::{self, escape};
 
-/// Prints changes until the end of the log, or for as long as somebody listens.
-pub async fn run(args: &LogTailArgs) -> anyhow::Result<()> {
-    let targets = Target::find(&args.server)?;
-    let clock = SystemClock::start();
-    let bucket = args.bucket.clone();
-    if bucket.as_ref().is_some_and(|bucket| !cairn_node::admin::log::is_plain(bucket)) {
-        anyhow::bail!("no bucket has such a name");
-    }
-    let wait = if args.follow { WAIT_MAX } else { std::time::Duration::ZERO };
-    let mut asked = Asked { from: args.from, bucket, wait: std::time::Duration::ZERO };
-    let mut out = io::stdout().lock();
+#[derive(Debug, Subcommand)]
+pub enum LogCommand {
+    /// Print operations, oldest first, with their index, time, principal and outcome
+    ///
+    /// By default the log retains seven days, 1 GiB or 5 % of a drive, whichever is least. The server's --history-days and
+    /// --history-mib change that.
+    #[command(
+        after_help = "Examples:\n  cairn log tail                               # the last 100 entries\n  cairn log tail --from 0 --json               # all retained entries, as JSON Lines\n  cairn log tail --follow --bucket photos"
+    )]
+    Tail(TailArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct TailArgs {
+    /// Start at this log index [default: the last 100 entries]
+    #[arg(long, value_name = "INDEX")]
+    from: Option<u64>,
+    /// Keep printing new entries until interrupted
+    #[arg(long)]
+    follow: bool,
+    /// Show only operations on this bucket. A name also matches deleted buckets of that name
+    #[arg(long, value_name = "NAME|ID")]
+    bucket: Option<String>,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+pub async fn run(command: LogCommand) -> anyhow::Result<ExitCode> {
+    let LogCommand::Tail(TailArgs { from, follow, bucket, connection }) = command;
+    let client = connection.client()?;
+    anyhow::ensure!(bucket.as_deref().is_none_or(is_bucket_filter), "--bucket is not a valid bucket name or id");
+    let mut request = LogRequest { from, bucket, wait: 0 };
     loop {
-        let answer = client::one_of(&targets, Question::get(LOG_PATH, &asked.to_query()), &*clock).await?;
-        let page: Page = serde_json::from_slice(&answer)?;
-        if let Some(from) = asked.from.filter(|from| *from < page.from && *from <= page.applied) {
-            eprintln!("cairn: the log begins at index {}: what is between it and {from} is not kept", page.from);
+        let page = client.call(endpoints::READ_LOG, &request).await?;
+        if let Some(from) = request.from.filter(|from| *from < page.from && *from <= page.applied) {
+            output::notice(format_args!(
+                "the log starts at index {}; earlier entries from {from} are no longer retained",
+                page.from
+            ));
         }
-        match print(&mut out, &page, args.server.json) {
-            // Whoever listened has heard enough.
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
-            printed => printed?,
+        match print(&page.changes, connection.json) {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(ExitCode::SUCCESS),
+            result => result?,
         }
-        let at_the_end = page.next > page.applied;
-        if at_the_end && !args.follow {
-            return Ok(());
+        let at_end = page.next > page.applied;
+        if at_end && !follow {
+            return Ok(ExitCode::SUCCESS);
         }
-        asked.from = Some(page.next);
-        asked.wait = if at_the_end { wait } else { std::time::Duration::ZERO };
+        request.from = Some(page.next);
+        request.wait = if at_end { WAIT_SECONDS_MAX } else { 0 };
     }
 }
 
-fn print(out: &mut impl Write, page: &Page, json: bool) -> io::Result<()> {
-    for change in &page.changes {
-        if json {
-            serde_json::to_writer(&mut *out, change)?;
-            writeln!(out)?;
-        } else {
-            writeln!(out, "{}", line(change))?;
-        }
+fn print(changes: &[LogChange], json: bool) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    for change in changes {
+        writeln!(out, "{}", if json { serde_json::to_string(change)? } else { render(change) })?;
     }
     out.flush()
 }
 
-/// One change on one line. Whatever a client chose, a key for instance, cannot break the line or the terminal.
-fn line(change: &Change) -> String {
+fn render(change: &LogChange) -> String {
     let time = change.time.as_deref().unwrap_or("-");
-    let who = change.key.as_deref().or(change.role.as_deref()).or(change.session.as_deref()).unwrap_or("cairn");
-    let mut line = format!("{:>8} {time:<24} {:<21} {}", change.index, plain(who), change.what);
+    let principal = change.access_key.as_deref().or(change.role.as_deref()).or(change.session.as_deref());
+    let mut line =
+        format!("{:>8} {time:<24} {:<21} {}", change.index, escape(principal.unwrap_or("cairn")), change.operation);
     if let Some(bucket) = change.bucket.as_ref().or(change.bucket_id.as_ref()) {
         line.push_str(&format!(" {bucket}"));
         if let Some(object) = &change.object {
-            line.push_str(&format!("/{}", plain(object)));
+            line.push_str(&format!("/{}", escape(object)));
         }
     }
     if !change.detail.is_empty() {
-        line.push_str(&format!(" {}", plain(&change.detail)));
+        line.push_str(&format!(" {}", escape(&change.detail)));
     }
-    match (change.outcome, &change.refusal) {
-        (Effect::Done, _) => {}
-        (Effect::Refused, refusal) => line.push_str(&format!(" REFUSED: {}", refusal.as_deref().unwrap_or_default())),
-        (Effect::Unknown, _) => line.push_str(" (outcome not remembered)"),
+    match change.outcome {
+        LogOutcome::Done => {}
+        LogOutcome::Refused => line.push_str(&format!(" REFUSED: {}", change.refusal.as_deref().unwrap_or_default())),
+        LogOutcome::Unknown => line.push_str(" (outcome unknown)"),
     }
     line
-}
-
-/// Without control characters.
-fn plain(text: &str) -> String {
-    text.chars().flat_map(|c| if c.is_control() { c.escape_default().collect::<Vec<_>>() } else { vec![c] }).collect()
 }
 
 #[cfg(test)]
@@ -83,27 +99,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_one_line_whatever_its_key_is() {
-        let change = Change {
+    fn control_characters_in_keys_are_escaped() {
+        let change = LogChange {
             index: 7,
-            operation: 0,
             time: Some("2026-11-21T12:00:00.000Z".into()),
-            term: 1,
-            key: Some("AKIA".into()),
-            session: None,
-            role: None,
-            what: "PutObject".into(),
+            access_key: Some("AKIA".into()),
+            operation: "PutObject".into(),
             bucket: Some("b".into()),
-            bucket_id: None,
             object: Some("a\nb\u{1b}[31m".into()),
             detail: "bytes=1".into(),
-            outcome: Effect::Refused,
-            refusal: Some("it is there".into()),
+            outcome: LogOutcome::Refused,
+            refusal: Some("it exists".into()),
+            ..LogChange::default()
         };
-        let said = line(&change);
         assert_eq!(
-            said,
-            "       7 2026-11-21T12:00:00.000Z AKIA                  PutObject b/a\\nb\\u{1b}[31m bytes=1 REFUSED: it is there"
+            render(&change),
+            "       7 2026-11-21T12:00:00.000Z AKIA                  PutObject b/a\\nb\\u{1b}[31m bytes=1 REFUSED: it exists"
         );
     }
 }

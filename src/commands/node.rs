@@ -1,150 +1,280 @@
-//! What `cairn node` prints of nodes, and how it asks.
+//! `cairn node`: runs a cluster node, and lists, inspects, drains and removes nodes.
 
-use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::process::ExitCode;
 use std::time::Duration;
 
-use bytes::Bytes;
-use cairn_core::clock::SystemClock;
+use anyhow::Context as _;
+use cairn_admin_api::api::drive::Drive;
+use cairn_admin_api::api::node::{CanStop, CanStopRequest, Node, NodeRemoval, RemoveNodeRequest};
+use cairn_admin_api::client::{Client, ClientError};
+use cairn_admin_api::{Empty, endpoints};
+use cairn_node::admin::node_lookup::find;
+use cairn_node::format::bytes;
+use cairn_node::runtime::node_process::{self, NodeOptions};
+use cairn_state_machine::FUNCTION_VERSION;
+use clap::{Args, Subcommand};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::cli::{CanStopArgs, RemoveNodeArgs};
-use crate::client::{self, AskError, Question, Target};
-use crate::output::confirm::consent;
-use crate::output::progress::Progress;
-use crate::output::status;
-use cairn_node::admin::STATUS_PATH;
-use cairn_node::admin::node_lookup::{FindError, find};
-use cairn_node::admin::node_removal::{REMOVE_PATH, Removal};
-use cairn_node::admin::ok_to_stop::{CAN_STOP_PATH, Verdict};
-use cairn_node::admin::status::{Drive, Node, Status};
+use super::drain::{self, DrainArgs};
+use crate::connection::{ConnectionArgs, NODE_DIR_DEFAULT};
+use crate::output::cluster::{drive_table, node_table, print_no_quorum, raft_role};
+use crate::output::{self, Progress, Text, or_dash};
 
-/// How often it is asked again whether a node can be stopped.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long there may be nobody who could say it before waiting is given up. A node that is restarted reads its log first.
-const SILENCE_MAX: Duration = Duration::from_secs(300);
+/// How long `can-stop --wait` tolerates an unavailable cluster. A restarted node must replay its log before it responds.
+const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// One node with its drives.
-#[derive(Debug, Clone, Serialize)]
-pub struct Shown {
-    /// The node.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub struct NodeArgs {
+    #[command(subcommand)]
+    pub(super) command: Option<NodeCommand>,
+    /// Node configuration file (node.toml)
+    #[arg(long, value_name = "FILE", required = true)]
+    config: Option<PathBuf>,
+    /// Master keys for encryption at rest; overrides `master_keys` in node.toml. Keep the file off the data drives, and use the
+    /// same keys on every node that serves S3
+    #[arg(long, value_name = "FILE")]
+    master_keys: Option<PathBuf>,
+    /// Bootstrap the cluster, unless this node or a reachable seed is already a member
+    #[arg(long)]
+    form: bool,
+    /// Fault injection: add this offset to the wall clock
+    #[arg(long, hide = true, value_name = "SECONDS", default_value_t = 0)]
+    clock_ahead: u64,
+    /// For upgrade tests: support only state machine versions up to this one
+    #[arg(long, hide = true, value_name = "VERSION", default_value_t = FUNCTION_VERSION,
+        value_parser = clap::value_parser!(u8).range(1..=i64::from(FUNCTION_VERSION)))]
+    state_machine_version: u8,
+    /// Exit when standard input closes, so that the node does not outlive its parent process
+    #[arg(long, hide = true)]
+    exit_on_stdin_close: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum NodeCommand {
+    /// List nodes with their state and Raft role
+    ///
+    /// Exit code: 0 on success, 3 if there is no quorum and the list may be stale, 1 if no node responds.
+    #[command(after_help = "Example:\n  cairn node ls --json")]
+    Ls(ConnectionArgs),
+    /// Print a token for joining this node's cluster
+    ///
+    /// The token contains the cluster secret, so keep it private. `cairn secret rotate` invalidates it.
+    #[command(after_help = "Example:\n  ssh one cairn node token")]
+    Token {
+        /// Configuration directory of a node on this machine
+        #[arg(long, value_name = "DIR", env = "CAIRN_DIR", default_value = NODE_DIR_DEFAULT)]
+        dir: PathBuf,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show a node's addresses, Raft role and drives
+    #[command(after_help = "Examples:\n  cairn node show 10.0.0.2:7000\n  cairn node show 4f7a")]
+    Show {
+        /// The node: one of its addresses, its id or a prefix of its id
+        node: String,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+    /// Check whether all data stays readable and writable if a node is stopped
+    ///
+    /// Exit code: 0 if it is safe, 3 if it is not, 1 if the node is unknown or no node responds (for five minutes with --wait).
+    #[command(
+        after_help = "Examples:\n  cairn node can-stop 4f7a\n  cairn node can-stop 10.0.0.2:7000 --wait && ssh two systemctl restart cairn-node"
+    )]
+    CanStop {
+        /// The node: one of its addresses, its id or a prefix of its id
+        node: String,
+        /// Wait until the node can be stopped
+        #[arg(long)]
+        wait: bool,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+    /// Move all data off a node's drives
+    ///
+    /// Shows the plan and asks for confirmation. The node continues to serve requests and to vote until it is stopped.
+    #[command(
+        after_help = "Examples:\n  cairn node drain 10.0.0.2:7000 --wait\n  cairn node drain 10.0.0.2:7000 --undo"
+    )]
+    Drain(DrainArgs),
+    /// Remove a node from the cluster permanently
+    ///
+    /// The node must be down, and its data must be rebuilt on other nodes first. Its drives can rejoin only after they are erased.
+    ///
+    /// Exit code: 0 if the node was removed, 3 while its data is being rebuilt (run the command again, or use --wait), 1 on error.
+    #[command(after_help = "Examples:\n  cairn node remove 4f7a\n  cairn node remove 4f7a --gone --wait --yes")]
+    Remove(RemoveArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct RemoveArgs {
+    /// The node: one of its addresses, its id or a prefix of its id
+    node: String,
+    /// Declare the node's drives lost now instead of after the grace period
+    #[arg(long)]
+    gone: bool,
+    /// Wait until the data is rebuilt and the node is removed
+    #[arg(long)]
+    wait: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+#[derive(Debug, Serialize)]
+struct NodeDetails {
     #[serde(flatten)]
-    pub node: Node,
-    /// Its drives. The node itself says how many under `drives`.
+    node: Node,
+    /// In JSON, `drives` is the count from [`Node`].
     #[serde(rename = "drives_in_detail")]
-    pub drives: Vec<Drive>,
+    drives: Vec<Drive>,
 }
 
-/// Picks one node out of a status.
-pub fn pick(status: &Status, asked: &str) -> Result<Shown, FindError> {
-    let node = find(&status.nodes, asked)?.clone();
-    let drives = status.drives.iter().filter(|drive| drive.node == node.id).cloned().collect();
-    Ok(Shown { node, drives })
+/// Runs a node until it shuts down.
+pub async fn serve(args: NodeArgs) -> anyhow::Result<()> {
+    let NodeArgs { config, master_keys, form, clock_ahead, state_machine_version, exit_on_stdin_close, .. } = args;
+    let config = config.context("--config is required")?;
+    node_process::run(NodeOptions {
+        config,
+        master_keys,
+        form,
+        clock_ahead,
+        function: state_machine_version,
+        until_input_ends: exit_on_stdin_close,
+    })
+    .await
 }
 
-/// One node for people.
-pub fn one(shown: &Shown) -> String {
-    let Shown { node, drives } = shown;
-    let mut text = String::new();
-    let mut line = |name: &str, value: &str| writeln!(text, "{name:<10}{value}").expect("a string takes every line");
-    let or_dash = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
-    line("Node", &node.id);
-    line("Standing", &node.standing);
-    line("S3", &or_dash(&node.s3));
-    line("Address", &or_dash(&node.address));
-    line("Zone", if node.zone.is_empty() { "-" } else { &node.zone });
-    let part = match (node.member, node.leads, node.votes) {
-        (None, ..) => "takes no part".to_owned(),
-        (Some(member), true, _) => format!("leads, as member {member}"),
-        (Some(member), false, true) => format!("votes, as member {member}"),
-        (Some(member), false, false) => format!("follows, as member {member}"),
-    };
-    line("Log", &part);
-    text.push('\n');
-    text.push_str(&status::drives(drives));
-    text
+/// Runs a node with default options.
+pub async fn serve_config(config: PathBuf) -> anyhow::Result<()> {
+    serve(NodeArgs {
+        command: None,
+        config: Some(config),
+        master_keys: None,
+        form: false,
+        clock_ahead: 0,
+        state_machine_version: FUNCTION_VERSION,
+        exit_on_stdin_close: false,
+    })
+    .await
 }
 
-/// Asks whether a node can be stopped; where that is wished, until it can.
-pub async fn can_stop(args: &CanStopArgs) -> anyhow::Result<Verdict> {
-    let (targets, clock) = (Target::find(&args.server)?, SystemClock::start());
-    let query = client::query(&[("node", &args.node)]);
-    judged(&async || client::one_of(&targets, Question::get(CAN_STOP_PATH, &query), &*clock).await, args.wait).await
+pub async fn run(command: NodeCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        NodeCommand::Ls(args) => match args.client()?.call(endpoints::GET_STATUS, &Empty {}).await {
+            Ok(status) => output::print(args.json, &status.nodes, node_table(&status.nodes))?,
+            Err(error) => return print_no_quorum(args.json, error, |report| node_table(&report.nodes)),
+        },
+        NodeCommand::Token { dir, json } => {
+            let token = cairn_node::setup::join::token(&dir)?;
+            output::print(json, &serde_json::json!({ "token": token }), format!("{token}\n"))?;
+        }
+        NodeCommand::Show { node, connection } => {
+            let details = details(&connection.client()?, &node).await?;
+            output::print(connection.json, &details, render_details(&details))?;
+        }
+        NodeCommand::CanStop { node, wait, connection } => {
+            let (client, request) = (connection.client()?, CanStopRequest { node });
+            let result = poll_can_stop(&async || client.call(endpoints::CAN_STOP_NODE, &request).await, wait).await?;
+            output::print(connection.json, &result, render_can_stop(&result))?;
+            return Ok(output::exit_code(result.safe));
+        }
+        NodeCommand::Drain(args) => drain::run(args, drain::Scope::Node).await?,
+        NodeCommand::Remove(args) => {
+            let removal = remove(&args).await?;
+            output::print(args.connection.json, &removal, render_removal(&removal))?;
+            return Ok(output::exit_code(removal.removed));
+        }
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
-async fn judged(ask: &impl AsyncFn() -> Result<Bytes, AskError>, wait: bool) -> anyhow::Result<Verdict> {
-    let (mut progress, mut heard) = (Progress::shown(), Instant::now());
+async fn details(client: &Client, name: &str) -> anyhow::Result<NodeDetails> {
+    let status = client.call(endpoints::GET_STATUS, &Empty {}).await?;
+    let node = find(&status.nodes, name)?.clone();
+    let drives = status.drives.into_iter().filter(|drive| drive.node == node.id).collect();
+    Ok(NodeDetails { node, drives })
+}
+
+async fn poll_can_stop(check: &impl AsyncFn() -> Result<CanStop, ClientError>, wait: bool) -> anyhow::Result<CanStop> {
+    let (mut progress, mut last_response) = (Progress::new(), Instant::now());
     loop {
-        match ask().await {
-            Ok(answer) => {
-                let verdict: Verdict = serde_json::from_slice(&answer)?;
-                if verdict.safe || !wait {
-                    return Ok(verdict);
-                }
-                heard = Instant::now();
-                progress.say(&format!("waiting: {}", verdict.reasons.join("; ")));
+        match check().await {
+            Ok(result) if result.safe || !wait => return Ok(result),
+            Ok(result) => {
+                last_response = Instant::now();
+                progress.message(&format!("waiting: {}", result.reasons.join("; ")));
             }
-            // A node that is being restarted is asked again.
-            Err(error @ (AskError::Silent { .. } | AskError::Refused { status: 500.., .. }))
-                if wait && heard.elapsed() < SILENCE_MAX =>
-            {
-                progress.say(&format!("waiting for somebody who can say: {error}"));
+            Err(error) if wait && error.should_try_another_node() && last_response.elapsed() < UNAVAILABLE_TIMEOUT => {
+                progress.message(&format!("waiting for the cluster to respond: {error}"));
             }
             Err(error) => return Err(error.into()),
         }
-        tokio::time::sleep(ASK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The verdict for people.
-pub fn verdict(verdict: &Verdict) -> String {
-    let mut text = match verdict.safe {
-        true => format!("YES: everything stays readable and writable without node {}\n", verdict.name),
-        false => format!("NO: node {} is needed\n", verdict.name),
-    };
-    verdict.reasons.iter().for_each(|reason| writeln!(text, "  - {reason}").expect("a string takes every line"));
-    text
-}
-
-/// Has a node that is gone for good forgotten; where that is wished, waits until it is.
-pub async fn remove(args: &RemoveNodeArgs) -> anyhow::Result<Removal> {
-    let (targets, clock) = (Target::find(&args.server)?, SystemClock::start());
-    let status: Status = serde_json::from_slice(&client::any(&targets, STATUS_PATH, &*clock).await?)?;
-    let Shown { node, drives } = pick(&status, &args.node)?;
-    let (chunks, bytes) =
-        drives.iter().fold((0, 0), |(chunks, bytes), drive| (chunks + drive.chunks, bytes + drive.bytes));
+async fn remove(args: &RemoveArgs) -> anyhow::Result<NodeRemoval> {
+    let client = args.connection.client()?;
+    let NodeDetails { node, drives } = details(&client, &args.node).await?;
+    let chunks: u64 = drives.iter().map(|drive| drive.chunks).sum();
     if args.gone && chunks > 0 {
+        let (name, size) = (node.name(), bytes(drives.iter().map(|drive| drive.bytes).sum()));
         eprintln!(
-            "node {} holds {chunks} chunks, {}: they are given up now and rebuilt on the other nodes. Its disks can never come back as what they were.",
-            node.name(),
-            status::bytes(bytes)
+            "node {name} stores {chunks} chunks ({size}), which will be rebuilt on other nodes. Its drives can rejoin only after they are erased."
         );
-        consent(args.yes, "Give them up?")?;
+        output::confirm(args.yes, "Declare its drives lost?")?;
     }
-    // The whole id: what was typed may be the beginning of another one by then.
-    let gone = if args.gone { "yes" } else { "no" };
-    let query = client::query(&[("gone", gone), ("node", &node.id)]);
-    let question = Question::change(REMOVE_PATH, &query);
-    let mut progress = Progress::shown();
+    // Use the full id: a prefix could match another node once this one is removed.
+    let request = RemoveNodeRequest { node: node.id, gone: args.gone };
+    let mut progress = Progress::new();
     loop {
-        let removal: Removal = serde_json::from_slice(&client::one_of(&targets, question, &*clock).await?)?;
+        let removal = client.call(endpoints::REMOVE_NODE, &request).await?;
         if removal.removed || !args.wait {
             return Ok(removal);
         }
-        progress
-            .left(removal.chunks_left, &format!("{} chunks are still to be rebuilt elsewhere", removal.chunks_left));
-        tokio::time::sleep(ASK_AGAIN).await;
+        progress.remaining(removal.chunks_left, &format!("{} chunks left to rebuild", removal.chunks_left));
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// How far a removal is, for people.
-pub fn removal(removal: &Removal) -> String {
-    let Removal { name: node, removed, chunks_left, .. } = removal;
+fn render_details(NodeDetails { node, drives }: &NodeDetails) -> String {
+    let mut text = Text::default();
+    text.field("Address", or_dash(node.address.as_ref()));
+    text.field("S3", or_dash(node.s3.as_ref()));
+    text.field("Id", &node.id);
+    text.field("State", node.liveness.to_string());
+    text.field("Zone", if node.zone.is_empty() { "-" } else { &node.zone });
+    let role = raft_role(node).zip(node.member).map(|(role, member)| format!("{role} (member {member})"));
+    text.field("Raft", role.as_deref().unwrap_or("not a member"));
+    text.line("");
+    text.append(&drive_table(drives));
+    text.into()
+}
+
+fn render_can_stop(result: &CanStop) -> String {
+    let mut text = Text::default();
+    text.line(match result.safe {
+        true => format!("YES: all data stays readable and writable without node {}", result.name),
+        false => format!("NO: node {} is needed", result.name),
+    });
+    text.list(&result.reasons);
+    text.into()
+}
+
+fn render_removal(NodeRemoval { name, removed, chunks_left, .. }: &NodeRemoval) -> String {
     if *removed {
-        return format!("node {node} is forgotten\n");
+        return format!("node {name} was removed from the cluster\n");
     }
-    format!("{chunks_left} chunks of node {node} are still to be rebuilt elsewhere: say it again then, or --wait\n")
+    format!("{chunks_left} chunks of node {name} must be rebuilt first: run this command again later, or use --wait\n")
 }
 
 #[cfg(test)]
@@ -154,21 +284,24 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_restart_is_waited_for_and_a_silence_without_end_is_not() {
-        let silence = || AskError::Silent { endpoint: "http://10.0.0.1:9000".to_owned(), what: "refused".to_owned() };
-        let (began, asked) = (Instant::now(), Cell::new(0));
-        let starting = async || {
-            asked.set(asked.get() + 1);
-            let verdict =
-                Verdict { node: "4f".to_owned(), name: "4f".to_owned(), safe: asked.get() > 20, reasons: Vec::new() };
-            if asked.get() < 10 { Err(silence()) } else { Ok(Bytes::from(serde_json::to_vec(&verdict).unwrap())) }
+    async fn can_stop_waits_for_a_restart_but_not_forever() {
+        let unreachable =
+            || ClientError::Unreachable { endpoint: "http://10.0.0.1:9000".to_owned(), reason: "refused".to_owned() };
+        let (start, calls) = (Instant::now(), Cell::new(0));
+        let restarting = async || {
+            calls.set(calls.get() + 1);
+            if calls.get() < 10 {
+                Err(unreachable())
+            } else {
+                Ok(CanStop { safe: calls.get() > 20, ..CanStop::default() })
+            }
         };
-        assert!(judged(&starting, true).await.unwrap().safe);
-        assert!(began.elapsed() < SILENCE_MAX);
-        let nobody = async || Err::<Bytes, _>(silence());
-        let began = Instant::now();
-        assert!(judged(&nobody, false).await.is_err() && began.elapsed() < ASK_AGAIN);
-        let error = judged(&nobody, true).await.unwrap_err().to_string();
-        assert!(error.contains("10.0.0.1:9000") && began.elapsed() >= SILENCE_MAX, "{error}");
+        assert!(poll_can_stop(&restarting, true).await.unwrap().safe);
+        assert!(start.elapsed() < UNAVAILABLE_TIMEOUT);
+        let down = async || Err(unreachable());
+        let start = Instant::now();
+        assert!(poll_can_stop(&down, false).await.is_err() && start.elapsed() < POLL_INTERVAL);
+        let error = poll_can_stop(&down, true).await.unwrap_err().to_string();
+        assert!(error.contains("10.0.0.1:9000") && start.elapsed() >= UNAVAILABLE_TIMEOUT, "{error}");
     }
 }

@@ -1,76 +1,94 @@
-//! `cairn placement explain`: asks, and prints an extent a paragraph.
+//! `cairn placement explain`: shows the extents, stripes and chunks of an object.
 
-use std::fmt::Write;
+use std::process::ExitCode;
 
-use cairn_core::clock::SystemClock;
-use comfy_table::{Table, presets};
+use cairn_admin_api::api::placement::{Extent, Placement, PlacementRequest};
+use cairn_admin_api::endpoints;
+use cairn_node::format::bytes;
+use clap::Subcommand;
 
-use crate::cli::ExplainArgs;
-use crate::client::{self, Question, Target};
-use crate::output::status;
-use cairn_node::admin::placement::{Explanation, Extent, PLACEMENT_PATH};
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Table, Text};
 
-/// Asks.
-pub async fn explain(args: &ExplainArgs) -> anyhow::Result<Explanation> {
-    let targets = Target::find(&args.server)?;
-    let from = args.from.to_string();
-    let version = args.version.as_deref().unwrap_or_default();
-    let query = client::query(&[("from", &from), ("of", &args.of), ("version", version)]);
-    let answer = client::one_of(&targets, Question::get(PLACEMENT_PATH, &query), &*SystemClock::start()).await?;
-    Ok(serde_json::from_slice(&answer)?)
+#[derive(Debug, Subcommand)]
+pub enum PlacementCommand {
+    /// Show an object's extents and stripes, and the current and preferred drive of each chunk
+    #[command(
+        after_help = "Examples:\n  cairn placement explain photos/2026/summer.jpg\n  cairn placement explain photos/film.mkv --from 1073741824 --json"
+    )]
+    Explain {
+        /// An object or an extent id
+        #[arg(value_name = "BUCKET/KEY|EXTENT")]
+        subject: String,
+        /// Object version [default: the latest]
+        #[arg(long, value_name = "ID")]
+        version: Option<String>,
+        /// Start at this byte offset; up to 16 extents are shown at a time
+        #[arg(long, value_name = "BYTE", default_value_t = 0, hide_default_value = true)]
+        from: u64,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
 }
 
-/// The explanation for a person.
-pub fn show(explanation: &Explanation) -> String {
-    let mut text = String::new();
-    let mut line = |said: String| writeln!(text, "{said}").expect("a string takes every line");
-    if let Some(object) = &explanation.object {
-        let (bytes, class, profile) = (status::bytes(object.bytes), &object.class, &object.profile);
-        let key: String = object.key.escape_debug().collect();
-        line(format!("{}/{key}, version {}: {bytes}, {class} ({profile})", object.bucket, object.version));
+pub async fn run(command: PlacementCommand) -> anyhow::Result<ExitCode> {
+    let PlacementCommand::Explain { subject, version, from, connection } = command;
+    let placement =
+        connection.client()?.call(endpoints::GET_PLACEMENT, &PlacementRequest { subject, version, from }).await?;
+    output::print(connection.json, &placement, render(&placement))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn render(placement: &Placement) -> String {
+    let mut text = Text::default();
+    if let Some(object) = &placement.object {
+        let (key, size, class, profile) =
+            (object.key.escape_debug(), bytes(object.bytes), &object.class, &object.profile);
+        text.line(format!("{}/{key}, version {}: {size}, {class} ({profile})", object.bucket, object.version));
         if object.bytes == 0 {
-            line("an empty object has no bytes to place".to_owned());
+            text.line("the object is empty and has no extents");
         }
     }
-    for extent in &explanation.extents {
-        line(String::new());
-        line(crate::commands::placement::extent(extent));
+    for extent in &placement.extents {
+        text.line("");
+        add_extent(&mut text, extent);
     }
-    if let Some(next) = explanation.next {
-        line(format!("\nand more: go on with --from {next}"));
+    if let Some(next) = placement.next {
+        text.line(format!("\nthere are more extents: continue with --from {next}"));
     }
-    text
+    text.into()
 }
 
-fn extent(extent: &Extent) -> String {
-    let Extent { id, offset, length, references, stripe } = extent;
-    let shared = if *references > 1 { format!(", shared by {references}") } else { String::new() };
-    let head = format!("bytes {offset} to {} are extent {id}{shared}", offset + length.saturating_sub(1));
+fn add_extent(text: &mut Text, Extent { id, offset, length, references, stripe }: &Extent) {
+    let shared = if *references > 1 { format!(", {references} references") } else { String::new() };
+    text.line(format!("bytes {offset} to {}: extent {id}{shared}", offset + length.saturating_sub(1)));
     let Some(stripe) = stripe else {
-        return format!("{head}\n  here: they stand in the metadata until they fill a stripe, as safe as the log");
+        return text.line("  inline: stored and replicated with the metadata until it is packed into a stripe");
     };
-    let survives = match stripe.survives {
-        None => "cannot be read now".to_owned(),
+    let redundancy = match stripe.survives {
+        None => "currently unreadable".to_owned(),
         Some(losses) => format!("survives the loss of {losses} chunks"),
     };
-    let (geometry, chunk_bytes) = (&stripe.geometry, status::bytes(stripe.chunk_bytes));
-    let lives = format!("{} extents with {} live in it", stripe.live_extents, status::bytes(stripe.live_bytes));
-    let head = format!("{head}\n  stripe {}: {geometry} chunks of {chunk_bytes}, {lives}; {survives}", stripe.id);
-    let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
-    table.set_header(["  CHUNK", "DRIVE", "STATE", "NODE", "ZONE", "FOUND", "THE RING WOULD SAY"]);
+    text.line(format!(
+        "  stripe {}: {} chunks of {}, {} live extents ({}); {redundancy}",
+        stripe.id,
+        stripe.geometry,
+        bytes(stripe.chunk_bytes),
+        stripe.live_extents,
+        bytes(stripe.live_bytes)
+    ));
+    let mut table = Table::new(&["  CHUNK", "DRIVE", "STATE", "NODE", "ZONE", "PRESENCE", "PREFERRED DRIVE"]);
     for chunk in &stripe.chunks {
         let problem = chunk.problem.as_ref().map_or_else(String::new, |problem| format!(" ({problem})"));
-        table.add_row([
-            format!("  {} {}", chunk.position, chunk.kind),
-            chunk.label.clone(),
-            chunk.state.clone(),
-            chunk.node.clone(),
-            chunk.zone.clone(),
-            format!("{}{problem}", chunk.found),
-            chunk.ring.clone().unwrap_or_else(|| "the same".to_owned()),
+        table.row(&[
+            &format!("  {} {}", chunk.position, chunk.kind),
+            &chunk.label,
+            &chunk.state.to_string(),
+            &chunk.node,
+            &chunk.zone,
+            &format!("{}{problem}", chunk.presence),
+            chunk.ring_drive.as_deref().unwrap_or("same"),
         ]);
     }
-    let rows: Vec<String> = table.lines().map(|line| line.trim_end().to_owned()).collect();
-    format!("{head}\n{}", rows.join("\n"))
+    text.append(&table.render());
 }

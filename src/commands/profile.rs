@@ -1,104 +1,143 @@
-//! `cairn profile`: shows what it means, asks, and has it done.
+//! `cairn profile`: lists and changes storage profiles, and assigns them to buckets.
 
-use std::fmt::Write as _;
-use std::time::Duration;
+use std::process::ExitCode;
 
-use cairn_core::clock::SystemClock;
-use comfy_table::{Table, presets};
-use serde::de::DeserializeOwned;
+use cairn_admin_api::api::profile::{
+    ApplyProfileRequest, ProfilePlan, ProfilePlanRequest, Profiles, PutProfileRequest,
+};
+use cairn_admin_api::{Empty, endpoints};
+use cairn_node::format::bytes;
+use clap::{Args, Subcommand};
 
-use crate::cli::AdminArgs;
-use crate::client::{self, Question, Target};
-use crate::output::confirm::consent;
-use crate::output::status;
-use cairn_node::admin::profile::{BUCKET_PATH, PLAN_PATH, PROFILES_PATH, Plan, Profiles};
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Table, Text, duration};
 
-async fn asked<T: DeserializeOwned>(args: &AdminArgs, question: Question<'_>) -> anyhow::Result<T> {
-    let answer = client::one_of(&Target::find(args)?, question, &*SystemClock::start()).await?;
-    Ok(serde_json::from_slice(&answer)?)
+#[derive(Debug, Subcommand)]
+pub enum ProfileCommand {
+    /// List profiles, and the buckets that do not use STANDARD
+    #[command(after_help = "Example:\n  cairn profile ls")]
+    Ls(ConnectionArgs),
+    /// Add a profile: a storage class with its erasure-coding geometry
+    #[command(after_help = "Example:\n  cairn profile add NARROW 2+2")]
+    Add {
+        /// Storage class name (uppercase letters, digits and underscores)
+        class: String,
+        #[command(flatten)]
+        args: GeometryArgs,
+    },
+    /// Change the geometry of STANDARD. Existing data keeps its geometry until it is re-encoded
+    #[command(after_help = "Example:\n  cairn profile set-default 6+3 --yes")]
+    SetDefault(GeometryArgs),
+    /// Assign a profile to a bucket and re-encode its objects in the background
+    ///
+    /// Shows the plan and asks for confirmation. The bucket stays available.
+    #[command(
+        after_help = "Examples:\n  cairn profile apply photos NARROW\n  cairn profile apply photos STANDARD --yes    # change it back"
+    )]
+    Apply {
+        /// Bucket name
+        bucket: String,
+        /// Storage class
+        class: String,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
 }
 
-/// All profiles.
-pub async fn list(args: &AdminArgs) -> anyhow::Result<Profiles> {
-    asked(args, Question::get(PROFILES_PATH, "")).await
+#[derive(Debug, Args)]
+pub struct GeometryArgs {
+    /// Number of data and parity chunks
+    #[arg(value_name = "K+M")]
+    geometry: String,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
 }
 
-/// Adds a profile, or changes what one asks for; the latter is shown first.
-pub async fn put(args: &AdminArgs, class: &str, geometry: &str, yes: bool) -> anyhow::Result<Profiles> {
-    let known = list(args).await?.profiles.into_iter().find(|profile| profile.class == class);
-    if let Some(known) = known.filter(|known| known.geometry != geometry) {
-        eprintln!("{class} is {} now, and would be {geometry}.", known.geometry);
+pub async fn run(command: ProfileCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        ProfileCommand::Ls(args) => {
+            let profiles = args.client()?.call(endpoints::LIST_PROFILES, &Empty {}).await?;
+            output::print(args.json, &profiles, render(&profiles))?;
+        }
+        ProfileCommand::Add { class, args } => put(class, args).await?,
+        ProfileCommand::SetDefault(args) => put("STANDARD".to_owned(), args).await?,
+        ProfileCommand::Apply { bucket, class, yes, connection } => apply(&connection, bucket, class, yes).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Adds a profile, or changes its geometry after confirmation.
+async fn put(class: String, GeometryArgs { geometry, yes, connection }: GeometryArgs) -> anyhow::Result<()> {
+    let client = connection.client()?;
+    let existing = client.call(endpoints::LIST_PROFILES, &Empty {}).await?.profiles;
+    if let Some(current) = existing.iter().find(|profile| profile.class == class && profile.geometry != geometry) {
+        eprintln!("{class} will change from {} to {geometry}. This applies to new writes.", current.geometry);
         eprintln!(
-            "What is written from then on survives the losses that {geometry} does. What is there stays as it is, but where"
+            "Existing stripes that are narrower than {geometry} are re-encoded once the set of drives has been stable for a day."
         );
-        eprintln!(
-            "{geometry} is wider, stripes that are narrower are coded anew once the drives have stood for a day."
-        );
-        consent(yes, "Go on?")?;
+        output::confirm(yes, "Continue?")?;
     }
-    let query = client::query(&[("class", class), ("geometry", geometry), ("lowers", "1")]);
-    asked(args, Question::change(PROFILES_PATH, &query)).await
+    let request = PutProfileRequest { class, geometry, allow_lower_redundancy: true };
+    let profiles = client.call(endpoints::PUT_PROFILE, &request).await?;
+    Ok(output::print(connection.json, &profiles, render(&profiles))?)
 }
 
-/// Gives a bucket a profile, and has what it holds written anew.
-pub async fn apply(args: &AdminArgs, bucket: &str, class: &str, yes: bool) -> anyhow::Result<Plan> {
-    let query = client::query(&[("bucket", bucket), ("class", class)]);
-    let plan: Plan = asked(args, Question::get(PLAN_PATH, &query)).await?;
-    eprint!("{}", show_plan(&plan));
-    if let Some(refused) = &plan.refused {
-        anyhow::bail!("{refused}");
+async fn apply(connection: &ConnectionArgs, bucket: String, class: String, yes: bool) -> anyhow::Result<()> {
+    let client = connection.client()?;
+    let plan = client
+        .call(endpoints::PLAN_PROFILE, &ProfilePlanRequest { bucket: bucket.clone(), class: class.clone() })
+        .await?;
+    eprint!("{}", render_plan(&plan));
+    if let Some(reason) = plan.refused {
+        anyhow::bail!(reason);
     }
-    consent(yes, "Go on?")?;
-    let query = client::query(&[("bucket", bucket), ("class", class), ("lowers", "1")]);
-    asked(args, Question::change(BUCKET_PATH, &query)).await
+    output::confirm(yes, "Continue?")?;
+    let text = format!("{bucket} now uses {class}; `cairn profile ls` shows when all its objects are re-encoded\n");
+    let request = ApplyProfileRequest { bucket, class, allow_lower_redundancy: true };
+    Ok(output::print(connection.json, &client.call(endpoints::APPLY_PROFILE, &request).await?, text)?)
 }
 
-/// The plan for a person.
-pub fn show_plan(plan: &Plan) -> String {
-    let mut text = String::new();
-    let mut line = |said: String| writeln!(text, "{said}").expect("a string takes every line");
-    let Plan { bucket, class, geometry, now, .. } = plan;
-    line(format!("{bucket} has {now} now, and gets {class} ({geometry})"));
-    let (bytes, written, free) =
-        (status::bytes(plan.bytes), status::bytes(plan.written_bytes), status::bytes(plan.free_bytes));
-    line(format!(
-        "  at most {bytes} are written anew as {written}; {free} are free, and the old bytes come back after"
+fn render_plan(plan: &ProfilePlan) -> String {
+    let ProfilePlan { bucket, class, geometry, current, survives, .. } = plan;
+    let (read, written, free) = (bytes(plan.bytes), bytes(plan.written_bytes), bytes(plan.free_bytes));
+    let warning = if plan.lowers_redundancy { ", which is FEWER THAN WITH STANDARD" } else { "" };
+    let mut text = Text::default();
+    text.line(format!("{bucket} will change from {current} to {class} ({geometry})"));
+    text.line(format!(
+        "  up to {read} will be re-encoded into {written}; {free} is free, and the old data is reclaimed afterwards"
     ));
-    let time = status::exposure::age(Duration::from_secs(plan.seconds));
-    line(format!("  that takes about {time} where the drives have nothing else to do"));
-    let less = if plan.lowers { ", which is LESS THAN STANDARD PROMISES" } else { "" };
-    line(format!(
-        "  an object survives what it does now until it is written anew, and {} losses then{less}",
-        plan.survives
-    ));
-    text
+    text.line(format!("  this takes about {} on idle drives", duration::elapsed(plan.seconds)));
+    text.line(format!("  once re-encoded, an object survives {survives} drive failures{warning}"));
+    text.into()
 }
 
-/// Profiles for a person.
-pub fn show(found: &Profiles) -> String {
-    let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
-    table.set_header(["CLASS", "GEOMETRY", "SURVIVES", "A BYTE TAKES"]);
-    for profile in &found.profiles {
-        let survives = format!("{} drives", profile.survives);
-        let takes = format!("{:.2}", profile.overhead);
-        table.add_row([profile.class.clone(), profile.geometry.clone(), survives, takes]);
+fn render(profiles: &Profiles) -> String {
+    let mut table = Table::new(&["CLASS", "GEOMETRY", "SURVIVES", "OVERHEAD"]);
+    for profile in &profiles.profiles {
+        table.row(&[
+            &profile.class,
+            &profile.geometry,
+            &format!("{} drives", profile.survives),
+            &format!("{:.2}", profile.overhead),
+        ]);
     }
-    let mut text: String = table.lines().map(|line| format!("{}\n", line.trim_end())).collect();
-    for of in &found.buckets {
-        let state = if of.recoded {
-            ""
-        } else {
-            "; what was put before is written anew, and what was on its way is waited for"
-        };
-        writeln!(text, "bucket {} has {}{state}", of.bucket, of.class).expect("a string takes every line");
+    let mut text = Text::default();
+    text.append(&table.render());
+    for bucket in &profiles.buckets {
+        let state =
+            if bucket.reencoded { "" } else { "; re-encoding existing objects, or waiting for uploads in progress" };
+        text.line(format!("bucket {} uses {}{state}", bucket.bucket, bucket.class));
     }
-    if let Some(proposed) = &found.proposed {
-        writeln!(
-            text,
-            "for as many drives as there are STANDARD would be {proposed}: `cairn profile set-default {proposed}`"
-        )
-        .expect("a string takes every line");
+    if let Some(proposed) = &profiles.proposed {
+        text.line(format!(
+            "{proposed} is recommended for this number of drives: `cairn profile set-default {proposed}`"
+        ));
     }
-    text
+    text.into()
 }

@@ -1,54 +1,82 @@
-//! `cairn repair quarantine`: lists and purges quarantined chunks.
+//! `cairn repair quarantine`: lists and purges chunks that a metadata rollback may have orphaned.
 
-use std::fmt::Write as _;
+use std::process::ExitCode;
 
-use cairn_core::clock::SystemClock;
-use cairn_node::admin::quarantine::{PURGE_PATH, QUARANTINE_PATH, Quarantine, Session};
-use comfy_table::{Table, presets};
+use cairn_admin_api::api::quarantine::{PurgeRequest, Quarantine};
+use cairn_admin_api::{Empty, endpoints};
+use cairn_node::format::bytes;
+use clap::Subcommand;
 
-use crate::cli::repair::QuarantineCommand;
-use crate::client::{self, Question, Target};
-use crate::output;
-use crate::output::confirm::consent;
-use crate::output::status;
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Table};
 
-/// Runs `cairn repair quarantine`.
-pub async fn run(command: &QuarantineCommand) -> anyhow::Result<()> {
-    let (QuarantineCommand::Ls(server) | QuarantineCommand::Purge { server, .. }) = command;
-    let (targets, clock) = (Target::find(server)?, SystemClock::start());
-    let shown: Quarantine = serde_json::from_slice(&client::any(&targets, QUARANTINE_PATH, &*clock).await?)?;
-    output::answer(server.json, &shown, render(&shown))?;
-    let QuarantineCommand::Purge { yes, token, .. } = command else { return Ok(()) };
+#[derive(Debug, Subcommand)]
+pub enum QuarantineCommand {
+    /// List quarantined chunks by the session that wrote them, as of the last repair scan
+    #[command(after_help = "Examples:\n  cairn repair quarantine ls\n  cairn repair quarantine ls --json")]
+    Ls(ConnectionArgs),
+    /// Delete quarantined chunks permanently
+    ///
+    /// Lists the chunks and asks for confirmation. Do this only if no newer copy of the metadata will be restored. Sessions and later
+    /// writes that are not in the list stay quarantined.
+    #[command(
+        after_help = "Examples:\n  cairn repair quarantine purge\n  cairn repair quarantine purge --yes --json --token TOKEN    # for scripts"
+    )]
+    Purge {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        /// Purge only if the quarantine is unchanged since `ls --json` returned this token
+        #[arg(long)]
+        token: Option<String>,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+}
+
+pub async fn run(command: QuarantineCommand) -> anyhow::Result<ExitCode> {
+    let (QuarantineCommand::Ls(connection) | QuarantineCommand::Purge { connection, .. }) = &command;
+    let client = connection.client()?;
+    let listing = client.call(endpoints::GET_QUARANTINE, &Empty {}).await?;
+    output::print(connection.json, &listing, render(&listing))?;
+    let QuarantineCommand::Purge { yes, token, .. } = command else { return Ok(ExitCode::SUCCESS) };
     anyhow::ensure!(
-        token.as_ref().is_none_or(|token| *token == shown.token),
+        token.is_none_or(|token| token == listing.token),
         "the quarantine has changed since that token was listed; nothing was purged"
     );
-    if shown.chunks == 0 {
-        return Ok(());
+    if listing.chunks > 0 {
+        output::confirm(
+            yes,
+            "Delete these chunks? Newer metadata that references them will be unable to read its objects.",
+        )?;
+        client.call(endpoints::PURGE_QUARANTINE, &PurgeRequest { token: listing.token }).await?;
+        output::notice(format_args!("purged {} chunks; garbage collection will free their space", listing.chunks));
     }
-    consent(*yes, "Delete these chunks? Newer metadata that references them will be unable to read its objects.")?;
-    let query = client::query(&[("token", &shown.token)]);
-    client::one_of(&targets, Question::change(PURGE_PATH, &query), &*clock).await?;
-    output::aside(format_args!("purged {} chunks; garbage collection will free their space", shown.chunks));
-    Ok(())
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The warning for `cairn status` and `cairn doctor`, if anything is quarantined.
+pub fn warning(quarantine: &Quarantine) -> Option<String> {
+    (quarantine.chunks > 0).then(|| format!("{}; see `cairn repair quarantine ls`", summary(quarantine)))
+}
+
+fn summary(quarantine: &Quarantine) -> String {
+    let (chunks, size) = (quarantine.chunks, bytes(quarantine.bytes));
+    format!("{chunks} chunks ({size}) are quarantined because the metadata may have been rolled back")
 }
 
 fn render(quarantine: &Quarantine) -> String {
     let mut text = "Nothing is quarantined\n".to_owned();
     if quarantine.chunks > 0 {
-        let mut table = Table::new();
-        table.load_preset(presets::NOTHING).set_header(["SESSION", "CHUNKS", "SIZE", "REASON"]);
-        for Session { id, reason, chunks, bytes } in &quarantine.sessions {
-            table.add_row([id.clone(), chunks.to_string(), status::bytes(*bytes), reason.clone()]);
+        let mut table = Table::new(&["SESSION", "CHUNKS", "SIZE", "REASON"]);
+        for session in &quarantine.sessions {
+            table.row(&[&session.id, &session.chunks.to_string(), &bytes(session.bytes), &session.reason]);
         }
-        text = format!("{}\n\n", quarantine.summary());
-        for line in table.lines() {
-            writeln!(text, "{}", line.trim_end()).expect("writing to a string cannot fail");
-        }
+        text = format!("{}\n\n{}", summary(quarantine), table.render());
     }
     if !quarantine.complete {
         text.push_str(
-            "The count is incomplete: a census is under way, a drive is unreachable, or there is too much to list\n",
+            "The count is incomplete: a scan is in progress, a drive is unreachable, or there is too much to list\n",
         );
     }
     text

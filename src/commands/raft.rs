@@ -1,104 +1,158 @@
-//! `cairn raft`: asks the member that knows most, and prints what it says.
+//! `cairn raft`: lists Raft members, changes the voters and transfers leadership. Requests go to the leader if it is reachable.
 
-use std::fmt::Write;
+use std::process::ExitCode;
 
-use cairn_core::clock::SystemClock;
+use cairn_admin_api::api::raft::{self, RaftRole, RaftStatus};
+use cairn_admin_api::client::{Client, ClientError, Failover, Target};
+use cairn_admin_api::{Empty, endpoints};
+use clap::{Args, Subcommand};
 
-use crate::cli::AdminArgs;
-use crate::client::{self, Failover, Question, Target};
-use cairn_node::admin::raft::{Change, RAFT_PATH, RaftStatus};
+use crate::connection::ConnectionArgs;
+use crate::output::cluster::print_no_quorum;
+use crate::output::{self, Table, Text, or_dash};
 
-/// Locks that end so much later than the calendar says are worth a line.
-const UNSURE_MS_SHOWN: u64 = 60_000;
+/// A delay of lock expiry is reported above this.
+const LOCK_CLOCK_LAG_WARNING_MS: u64 = 60_000;
 
-/// What the leader sees; where it cannot be asked, what anybody does.
-pub async fn status(args: &AdminArgs) -> anyhow::Result<RaftStatus> {
-    let targets = Target::find(args)?;
-    Ok(leader(&targets).await?.1)
+#[derive(Debug, Subcommand)]
+pub enum RaftCommand {
+    /// List Raft members with their role and replication lag
+    ///
+    /// Exit code: 0 on success, 3 if there is no quorum and the list may be stale, 1 if no node responds.
+    #[command(after_help = "Example:\n  cairn raft status")]
+    Status(ConnectionArgs),
+    /// Promote a member to voter once it has caught up
+    ///
+    /// This also reverses `cairn raft remove`.
+    #[command(after_help = "Example:\n  cairn raft add 17")]
+    Add(MemberArgs),
+    /// Demote a voter and exclude its node from voting until `cairn raft add`
+    ///
+    /// Another node is promoted first; the command fails if there is none. The demoted node continues to replicate the log and to
+    /// serve requests. A member that is down is removed permanently: if its node returns, it gets a new member id and no vote.
+    #[command(after_help = "Examples:\n  cairn raft remove 17\n  cairn raft remove 17 --allow-fewer-voters")]
+    Remove {
+        /// Proceed even if no other node can be promoted, which reduces fault tolerance
+        #[arg(long)]
+        allow_fewer_voters: bool,
+        #[command(flatten)]
+        args: MemberArgs,
+    },
+    /// Transfer leadership to another voter and wait for it to take over
+    #[command(after_help = "Example:\n  cairn raft transfer 10.0.0.2:7000")]
+    Transfer(MemberArgs),
+    /// Confirm that the wall clock of a single-voter cluster is correct
+    ///
+    /// Object locks must not expire early when a clock is set forward. A single voter cannot distinguish that from downtime or
+    /// suspend, so it delays lock expiry by the length of the jump. This command removes the delay. Clusters with several voters
+    /// use the clocks of a majority and do not need it.
+    #[command(after_help = "Example:\n  date && cairn raft confirm-clock")]
+    ConfirmClock(ConnectionArgs),
 }
 
-/// Has a change made, by the leader where it can be asked: a change of lead by nobody else.
-pub async fn change(
-    args: &AdminArgs,
-    change: impl FnOnce(&RaftStatus) -> anyhow::Result<Change>,
-) -> anyhow::Result<RaftStatus> {
-    let targets = Target::find(args)?;
-    let (target, status) = leader(&targets).await?;
-    let change = change(&status)?;
-    anyhow::ensure!(
-        status.leads() || !matches!(change, Change::Lead(_)),
-        "member {} does not lead: ask the node that does, see `cairn raft status`",
-        status.member
-    );
-    let query = change.to_query();
-    let answer = client::ask(target, Question::change(RAFT_PATH, &query), &*SystemClock::start()).await?;
-    Ok(serde_json::from_slice(&answer)?)
+#[derive(Debug, Args)]
+pub struct MemberArgs {
+    /// The member's id or its node's address, as shown by `cairn raft status`
+    member: String,
+    #[command(flatten)]
+    connection: ConnectionArgs,
 }
 
-/// The server that leads, or else one that answers.
-async fn leader(targets: &[Target]) -> anyhow::Result<(&Target, RaftStatus)> {
-    let clock = SystemClock::start();
-    let (mut failover, mut follower, mut last) = (Failover::new(targets), None, None);
-    let exhausted = loop {
+pub async fn run(command: RaftCommand) -> anyhow::Result<ExitCode> {
+    let connection = match &command {
+        RaftCommand::Status(connection) | RaftCommand::ConfirmClock(connection) => connection,
+        RaftCommand::Add(args) | RaftCommand::Remove { args, .. } | RaftCommand::Transfer(args) => &args.connection,
+    };
+    let client = connection.client()?;
+    let (target, mut status) = match (find_leader(&client).await, &command) {
+        (Err(error), RaftCommand::Status(_)) => {
+            return print_no_quorum(connection.json, error, |report| render(&report.raft));
+        }
+        (result, _) => result?,
+    };
+    let request = match &command {
+        RaftCommand::Status(_) => None,
+        RaftCommand::Add(args) => Some(raft::RaftCommand::AddVoter { member: status.find(&args.member)? }),
+        &RaftCommand::Remove { allow_fewer_voters, ref args } => {
+            Some(raft::RaftCommand::RemoveVoter { member: status.find(&args.member)?, allow_fewer_voters })
+        }
+        RaftCommand::Transfer(args) => {
+            let member = status.find(&args.member)?;
+            anyhow::ensure!(
+                status.is_leader(),
+                "member {} is not the leader: send this command to the leader (see `cairn raft status`)",
+                status.member
+            );
+            Some(raft::RaftCommand::TransferLeadership { member })
+        }
+        RaftCommand::ConfirmClock(_) => Some(raft::RaftCommand::ConfirmClock),
+    };
+    if let Some(request) = request {
+        status = client.call_target(target, endpoints::CHANGE_RAFT, &request).await?;
+    }
+    output::print(connection.json, &status, render(&status))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The leader and its status, or else the first follower that responds.
+async fn find_leader(client: &Client) -> Result<(&Target, RaftStatus), ClientError> {
+    let (mut failover, mut follower, mut last_error) = (Failover::new(client.targets()), None, None);
+    loop {
         let target = match failover.next().await {
             Ok(target) => target,
-            Err(error) => break error,
+            Err(error) => return follower.ok_or_else(|| last_error.unwrap_or(error)),
         };
-        match client::ask(target, Question::get(RAFT_PATH, ""), &*clock).await {
-            Ok(answer) => {
-                let status: RaftStatus = serde_json::from_slice(&answer)?;
-                if status.leads() {
-                    return Ok((target, status));
-                }
-                follower.get_or_insert((target, status));
-            }
-            Err(error) if error.is_worth_another_node() => last = Some(error),
-            Err(error) => return Err(error.into()),
+        match client.call_target(target, endpoints::GET_RAFT, &Empty {}).await {
+            Ok(status) if status.is_leader() => return Ok((target, status)),
+            Ok(status) => follower = follower.or(Some((target, status))),
+            Err(error) if error.should_try_another_node() => last_error = Some(error),
+            Err(error) => return Err(error),
         }
-    };
-    follower.ok_or_else(|| last.unwrap_or(exhausted).into())
+    }
 }
 
-/// The members for a person.
-pub fn show(status: &RaftStatus) -> String {
-    let mut text = String::new();
-    let mut line = |said: String| writeln!(text, "{said}").expect("a string takes every line");
-    let leader = status.leader.map_or_else(|| "nobody".to_owned(), |leader| format!("member {leader}"));
-    line(format!("{leader} leads in term {}, as member {} sees it", status.term, status.member));
-    line(format!(
-        "log {} to {}, entries of version {}, applied {}, in runs {}",
+fn render(status: &RaftStatus) -> String {
+    let mut text = Text::default();
+    let leader = status
+        .leader
+        .map_or_else(|| "there is no leader".to_owned(), |leader| format!("member {leader} is the leader"));
+    text.line(format!("{leader} in term {} (reported by member {})", status.term, status.member));
+    text.line(format!(
+        "log {} to {}, applied {}, checkpoint {}, state machine version {}",
         status.purged_index + 1,
         status.last_index,
-        status.function,
         status.applied_index,
-        status.run_index
+        status.checkpoint_index,
+        status.state_machine_version
     ));
-    if status.unsure_ms > UNSURE_MS_SHOWN {
-        let seconds = status.unsure_ms / 1000;
-        line(format!(
-            "locks end {seconds} s late: this machine was off or asleep, or its clock was set; if it is right now: cairn raft believe-clock"
+    if status.lock_clock_lag_ms > LOCK_CLOCK_LAG_WARNING_MS {
+        let seconds = status.lock_clock_lag_ms / 1000;
+        text.line(format!(
+            "object locks expire {seconds} s late, because this machine was off or suspended, or its clock jumped; if the clock is correct, run `cairn raft confirm-clock`"
         ));
     }
-    line(format!("{:>12}  {:<21}  {:<8} {:>10} {:>8} {:>10}", "MEMBER", "NODE", "PART", "MATCHED", "LACKS", "HEARD"));
-    let or_dash = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
+    let mut table = Table::new(&["NODE", "MEMBER", "ROLE", "MATCHED", "LAG", "LAST CONTACT"]);
     for member in &status.members {
-        let heard = member.heard_ms_ago.map_or_else(|| "-".to_owned(), |ms| format!("{ms} ms ago"));
-        let (matched, lag) = (or_dash(member.matched_index), or_dash(member.lag));
-        let (id, node, part) = (member.member, member.address.as_ref().unwrap_or(&member.node), &member.part);
-        line(format!("{id:>12}  {node:<21}  {part:<8} {matched:>10} {lag:>8} {heard:>10}"));
+        table.row(&[
+            member.address.as_ref().unwrap_or(&member.node),
+            &member.member.to_string(),
+            &member.role.to_string(),
+            &or_dash(member.matched_index),
+            &or_dash(member.lag),
+            &or_dash(member.last_contact_ms.map(|ms| format!("{ms} ms ago"))),
+        ]);
     }
-    for astray in status.members.iter().filter(|member| member.astray) {
-        let (id, leader) = (astray.member, status.member);
-        line(format!(
-            "member {id} has other rows than member {leader} at the same entry of the log: one of them is wrong"
-        ));
+    text.append(&table.align_right(3..=5).render());
+    for member in status.members.iter().filter(|member| member.diverged) {
+        let (id, reporter) = (member.member, status.member);
+        text.line(format!("member {id} has diverged from member {reporter}: their state differs at the same log index, so one is corrupt"));
     }
-    for kept in status.members.iter().filter(|member| member.kept_from_voting) {
-        let id = kept.member;
-        line(match kept.part.as_str() {
-            "follows" => format!("member {id} was removed: it does not vote until `cairn raft add {id}`"),
-            _ => format!("member {id} was removed: it votes until another node can take its seat"),
+    for member in status.members.iter().filter(|member| member.excluded_from_voting) {
+        let id = member.member;
+        text.line(match member.role {
+            RaftRole::Learner => format!("member {id} was removed: it does not vote until `cairn raft add {id}`"),
+            _ => format!("member {id} was removed: it votes until another node can replace it"),
         });
     }
-    text
+    text.into()
 }

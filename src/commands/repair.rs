@@ -1,157 +1,211 @@
-//! `cairn repair`: what is done and left, and orders.
+//! `cairn repair`: shows repair progress, and pauses, resumes and throttles it.
 
-use std::fmt::Write;
+use std::process::ExitCode;
 
-use cairn_core::clock::SystemClock;
-use cairn_repair::jobs::Job;
-use cairn_repair::pace::Throttle;
-use cairn_state_machine::operation::RepairOrder;
-use comfy_table::{CellAlignment, Table, presets};
+use cairn_admin_api::api::repair::{self, Job, RepairStatus, Throttle};
+use cairn_admin_api::{Empty, endpoints};
+use cairn_loadgen::quantity::parse_size;
+use cairn_node::format::bytes;
+use clap::{Args, Subcommand};
 
-use crate::cli::repair::RepairCommand;
-use crate::cli::{AdminArgs, ThrottleArgs};
-use crate::client::{self, Question, Target};
-use crate::output;
-use crate::output::jobs;
-use crate::output::status::bytes;
-use cairn_node::admin::STATUS_PATH;
-use cairn_node::admin::repair::{REPAIR_PATH, to_query};
-use cairn_node::admin::status::{Repair, Status};
+use super::quarantine::{self, QuarantineCommand};
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Table, Text, duration, jobs, or_dash};
 
-/// Does what was typed, and prints how repair stands then.
-pub async fn run(command: &RepairCommand) -> anyhow::Result<()> {
-    let server = match command {
-        RepairCommand::Quarantine(command) => return crate::commands::quarantine::run(command).await,
-        RepairCommand::Status(server) => server,
-        RepairCommand::Pause(server) => ordered(server, RepairOrder::Pause(true)).await?,
-        RepairCommand::Resume(server) => ordered(server, RepairOrder::Pause(false)).await?,
-        RepairCommand::Run(server) => ordered(server, RepairOrder::Run).await?,
+#[derive(Debug, Subcommand)]
+pub enum RepairCommand {
+    /// Show the progress of repair jobs, or what they are waiting for
+    #[command(after_help = "Examples:\n  cairn repair status\n  cairn repair status --json")]
+    Status(ConnectionArgs),
+    /// Pause all data movement
+    ///
+    /// Degraded objects stay degraded until repair is resumed. Garbage collection continues. The pause persists across restarts.
+    #[command(after_help = "Example:\n  cairn repair pause")]
+    Pause(ConnectionArgs),
+    /// Resume repair
+    #[command(after_help = "Example:\n  cairn repair resume")]
+    Resume(ConnectionArgs),
+    /// Limit the rate of data movement
+    ///
+    /// By default repair slows down when client latency rises, but rebuilds data that has no redundancy left at 64 MiB/s or more.
+    /// An explicit limit applies to all jobs. Omitted settings are unchanged, and settings persist across restarts.
+    #[command(
+        after_help = "Examples:\n  cairn repair throttle --bytes-per-second 100MiB\n  cairn repair throttle --bytes-per-second none --automatic off    # full speed"
+    )]
+    Throttle(ThrottleArgs),
+    /// Start a repair scan now
+    #[command(after_help = "Example:\n  cairn repair run && cairn repair status")]
+    Run(ConnectionArgs),
+    /// List or purge chunks that were written after the point to which the metadata was rolled back
+    #[command(subcommand, after_help = "Examples:\n  cairn repair quarantine ls\n  cairn repair quarantine purge")]
+    Quarantine(QuarantineCommand),
+}
+
+#[derive(Debug, Args)]
+pub struct ThrottleArgs {
+    /// Maximum rate, such as 100MiB, or none
+    #[arg(long, value_name = "SIZE|none", value_parser = parse_rate_limit, required_unless_present = "automatic")]
+    bytes_per_second: Option<RateLimit>,
+    /// Slow down when client latency rises
+    #[arg(long, value_name = "on|off", value_parser = parse_switch)]
+    automatic: Option<bool>,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+/// Bytes per second, or `None` for no limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct RateLimit(Option<u64>);
+
+fn parse_rate_limit(text: &str) -> Result<RateLimit, String> {
+    match text {
+        "none" => Ok(RateLimit(None)),
+        _ => match parse_size(text)? {
+            0 => Err("the limit must be above zero; to stop repair, use `cairn repair pause`".to_owned()),
+            size => Ok(RateLimit(Some(size))),
+        },
+    }
+}
+
+fn parse_switch(text: &str) -> Result<bool, String> {
+    match text {
+        "on" => Ok(true),
+        "off" => Ok(false),
+        _ => Err("expected on or off".to_owned()),
+    }
+}
+
+/// Sends the command, if it changes something, and prints the resulting status.
+pub async fn run(command: RepairCommand) -> anyhow::Result<ExitCode> {
+    let (connection, request) = match command {
+        RepairCommand::Quarantine(command) => return quarantine::run(command).await,
+        RepairCommand::Status(connection) => (connection, None),
+        RepairCommand::Pause(connection) => (connection, Some(repair::RepairCommand::Pause)),
+        RepairCommand::Resume(connection) => (connection, Some(repair::RepairCommand::Resume)),
+        RepairCommand::Run(connection) => (connection, Some(repair::RepairCommand::Run)),
         RepairCommand::Throttle(args) => {
-            let now = status(&args.server).await?.throttle;
-            ordered(&args.server, throttled(now, args)).await?
+            let status = args.connection.client()?.call(endpoints::GET_STATUS, &Empty {}).await?;
+            let request = throttle_request(&status.repair.throttle, &args);
+            (args.connection, Some(request))
         }
     };
-    let repair = status(server).await?;
-    Ok(output::answer(server.json, &repair, show(&repair))?)
-}
-
-/// What is not said stays as it is.
-fn throttled(now: Throttle, args: &ThrottleArgs) -> RepairOrder {
-    let bytes_per_second = args.bytes_per_second.map_or(now.bytes_per_second_max, |bound| bound.0);
-    RepairOrder::Throttle { bytes_per_second, regardless: !args.automatic.unwrap_or(now.automatic) }
-}
-
-/// Gives an order to whoever answers.
-pub async fn order(server: &AdminArgs, order: RepairOrder) -> anyhow::Result<()> {
-    let (targets, query) = (Target::find(server)?, to_query(order));
-    client::one_of(&targets, Question::change(REPAIR_PATH, &query), &*SystemClock::start()).await?;
-    Ok(())
-}
-
-async fn ordered(server: &AdminArgs, given: RepairOrder) -> anyhow::Result<&AdminArgs> {
-    order(server, given).await?;
-    Ok(server)
-}
-
-/// How repair stands.
-pub async fn status(server: &AdminArgs) -> anyhow::Result<Repair> {
-    let answer = client::any(&Target::find(server)?, STATUS_PATH, &*SystemClock::start()).await?;
-    let status: Status = serde_json::from_slice(&answer)?;
-    Ok(status.repair)
-}
-
-/// For a person.
-pub fn show(repair: &Repair) -> String {
-    let mut text = String::new();
-    let mut line = |said: &str| writeln!(text, "{said}").expect("a string takes every line");
-    if repair.paused {
-        line("Repair is paused: `cairn repair resume` lets it go on");
+    let client = connection.client()?;
+    if let Some(request) = request {
+        client.call(endpoints::CONTROL_REPAIR, &request).await?;
     }
-    line(&pace(&repair.throttle));
+    let repair = client.call(endpoints::GET_STATUS, &Empty {}).await?.repair;
+    output::print(connection.json, &repair, render(&repair))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Settings without a flag keep their current value.
+fn throttle_request(current: &Throttle, args: &ThrottleArgs) -> repair::RepairCommand {
+    repair::RepairCommand::Throttle {
+        bytes_per_second: args.bytes_per_second.map_or(current.bytes_per_second_max, |limit| limit.0),
+        automatic: args.automatic.unwrap_or(current.automatic),
+    }
+}
+
+fn render(repair: &RepairStatus) -> String {
+    let mut text = Text::default();
+    if repair.paused {
+        text.line("Repair is paused: run `cairn repair resume` to continue");
+    }
+    text.line(render_throttle(&repair.throttle));
     if let Some(failure) = repair.last_failure.as_ref().filter(|_| repair.failures > 0) {
-        line(&format!("{} steps failed and were planned again, the last one: {failure}", repair.failures));
+        text.line(format!("{} steps failed and were rescheduled; last error: {failure}", repair.failures));
     }
     if repair.jobs.is_empty() {
-        line("Nothing to do");
-        return text;
+        text.line("Nothing to do");
+        return text.into();
     }
-    if !repair.paused && jobs::all_wait(&repair.jobs) {
-        line("No data is being moved now: the jobs wait for the reasons below");
+    if !repair.paused && jobs::all_blocked(&repair.jobs) {
+        text.line("No data is being moved: all jobs are waiting, for the reasons below");
     }
-    line("");
-    text.push_str(&table(&repair.jobs));
-    text
+    text.line("");
+    text.append(&job_table(&repair.jobs));
+    text.into()
 }
 
-fn pace(throttle: &Throttle) -> String {
-    let bound = throttle.bytes_per_second_max.map_or_else(
-        || "Moves data as fast as it goes".to_owned(),
-        |bound| format!("Moves at most {} a second", bytes(bound)),
-    );
-    let clients = match (throttle.automatic, throttle.bytes_per_second_now) {
-        (false, _) => ", whatever clients wait".to_owned(),
-        (true, None) => ", and gives way to clients".to_owned(),
-        (true, Some(now)) => format!(", and gives way to clients: {} a second now", bytes(now)),
-    };
-    let waits = throttle.clients_wait_percent.filter(|_| throttle.automatic);
-    let waits = waits.map_or_else(String::new, |percent| format!(" (they wait {percent} % of what is usual)"));
-    format!("{bound}{clients}{waits}")
+fn rate(bytes_per_second: u64) -> String {
+    format!("{}/s", bytes(bytes_per_second))
 }
 
-fn table(found: &[Job]) -> String {
-    let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
-    table.set_header(["JOB", "DONE", "", "LEFT", "", "SPEED", "TIME LEFT"]);
-    for job in found {
-        let speed = job.bytes_per_second.map_or_else(|| "-".to_owned(), |speed| format!("{}/s", bytes(speed)));
-        let left = match (&job.waits, job.seconds_left) {
-            (Some(why), _) => format!("waits: {why}"),
-            (None, Some(seconds)) => jobs::about(seconds),
-            (None, None) => "-".to_owned(),
+fn render_throttle(throttle: &Throttle) -> String {
+    let limit = throttle.bytes_per_second_max.map_or_else(|| "none".to_owned(), rate);
+    if !throttle.automatic {
+        return format!("Rate limit: {limit}; automatic throttling: off");
+    }
+    let current = throttle.bytes_per_second_now.map_or_else(String::new, |now| format!(", currently {}", rate(now)));
+    let latency = throttle
+        .client_latency_percent
+        .map_or_else(String::new, |percent| format!(" (client latency is {percent} % of normal)"));
+    format!("Rate limit: {limit}; automatic throttling: on{current}{latency}")
+}
+
+fn job_table(jobs: &[Job]) -> String {
+    let mut table = Table::new(&["JOB", "DONE", "", "LEFT", "", "SPEED", "TIME LEFT"]);
+    for job in jobs {
+        let time_left = match &job.blocked_by {
+            Some(reason) => format!("waiting: {reason}"),
+            None => or_dash(job.seconds_left.map(duration::estimate)),
         };
-        table.add_row([
-            cairn_node::format::job_name(job.kind).to_owned(),
-            job.chunks_done.to_string(),
-            bytes(job.bytes_done),
-            job.chunks_left.to_string(),
-            bytes(job.bytes_left),
-            speed,
-            left,
+        table.row(&[
+            &job.kind.to_string(),
+            &job.chunks_done.to_string(),
+            &bytes(job.bytes_done),
+            &job.chunks_left.to_string(),
+            &bytes(job.bytes_left),
+            &or_dash(job.bytes_per_second.map(rate)),
+            &time_left,
         ]);
     }
-    for column in 1..=5 {
-        if let Some(column) = table.column_mut(column) {
-            column.set_cell_alignment(CellAlignment::Right);
-        }
-    }
-    table.lines().map(|line| format!("{}\n", line.trim_end())).collect()
+    table.align_right(1..=5).render()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::{Command, parse};
 
-    #[test]
-    fn what_is_not_said_of_the_throttle_stays() {
-        use clap::Parser;
-        let args = |line: &str| match crate::cli::Cli::try_parse_from(line.split(' ')).unwrap().command {
-            crate::cli::Command::Repair(RepairCommand::Throttle(args)) => args,
+    fn throttle_args(flags: &str) -> Result<ThrottleArgs, clap::Error> {
+        match parse(format!("cairn repair throttle {flags}").trim_end())? {
+            Command::Repair(RepairCommand::Throttle(args)) => Ok(args),
             other => panic!("{other:?}"),
-        };
-        let now = Throttle { bytes_per_second_max: Some(5), automatic: false, ..Throttle::default() };
-        let order = throttled(now, &args("cairn repair throttle --automatic on"));
-        assert_eq!(order, RepairOrder::Throttle { bytes_per_second: Some(5), regardless: false });
-        let order = throttled(now, &args("cairn repair throttle --bytes-per-second none"));
-        assert_eq!(order, RepairOrder::Throttle { bytes_per_second: None, regardless: true });
+        }
     }
 
     #[test]
-    fn the_pace_is_said_in_a_sentence() {
+    fn throttle_requires_a_valid_setting() {
+        let settings = |flags| throttle_args(flags).map(|args| (args.bytes_per_second, args.automatic)).ok();
+        assert_eq!(settings("--bytes-per-second 1MiB"), Some((Some(RateLimit(Some(1 << 20))), None)));
+        assert_eq!(settings("--bytes-per-second none --automatic off"), Some((Some(RateLimit(None)), Some(false))));
+        for invalid in ["", "--bytes-per-second 0", "--automatic perhaps"] {
+            assert_eq!(settings(invalid), None, "{invalid}");
+        }
+    }
+
+    #[test]
+    fn omitted_throttle_settings_are_kept() {
+        let current = Throttle { bytes_per_second_max: Some(5), automatic: false, ..Throttle::default() };
+        let request = |flags| throttle_request(&current, &throttle_args(flags).unwrap());
+        assert_eq!(
+            request("--automatic on"),
+            repair::RepairCommand::Throttle { bytes_per_second: Some(5), automatic: true }
+        );
+        assert_eq!(
+            request("--bytes-per-second none"),
+            repair::RepairCommand::Throttle { bytes_per_second: None, automatic: false }
+        );
+    }
+
+    #[test]
+    fn throttle_line_shows_limit_and_current_rate() {
         let mut throttle = Throttle { automatic: true, ..Throttle::default() };
-        assert_eq!(pace(&throttle), "Moves data as fast as it goes, and gives way to clients");
+        assert_eq!(render_throttle(&throttle), "Rate limit: none; automatic throttling: on");
         (throttle.bytes_per_second_max, throttle.bytes_per_second_now) = (Some(100 << 20), Some(8 << 20));
-        throttle.clients_wait_percent = Some(180);
-        let said = "Moves at most 100.0 MiB a second, and gives way to clients: 8.0 MiB a second now (they wait 180 % of what is usual)";
-        assert_eq!(pace(&throttle), said);
+        throttle.client_latency_percent = Some(180);
+        let expected = "Rate limit: 100.0 MiB/s; automatic throttling: on, currently 8.0 MiB/s (client latency is 180 % of normal)";
+        assert_eq!(render_throttle(&throttle), expected);
     }
 }

@@ -1,48 +1,86 @@
-//! What `cairn secret` prints, and how it asks.
+//! `cairn secret`: rotates the peer secret, shows its fingerprints, and installs it on a node that missed a rotation.
 
-pub mod renew;
+use std::path::PathBuf;
+use std::process::ExitCode;
 
-use cairn_core::clock::SystemClock;
-use comfy_table::{Table, presets};
+use cairn_admin_api::api::secret::{RotateSecretRequest, SecretStatus};
+use cairn_admin_api::{Empty, endpoints};
+use clap::Subcommand;
 
-use crate::cli::{AdminArgs, RotateArgs};
-use crate::client::{self, Question, Target};
-use crate::output::status;
-use cairn_node::admin::secret::{SECRET_PATH, Secrets};
+use crate::connection::{ConnectionArgs, NODE_DIR_DEFAULT};
+use crate::output::{self, Table, Text, or_dash};
 
-/// Looks at what the nodes accept.
-pub async fn status(args: &AdminArgs) -> anyhow::Result<Secrets> {
-    let answer = client::any(&Target::find(args)?, SECRET_PATH, &*SystemClock::start()).await?;
-    Ok(serde_json::from_slice(&answer)?)
+#[derive(Debug, Subcommand)]
+pub enum SecretCommand {
+    /// Replace the peer secret while the cluster runs, for example after a join token has leaked
+    ///
+    /// The old secret is revoked only after every node has the new one, and clients are not affected. An interrupted rotation can be
+    /// repeated. A node that joined with a leaked secret has also seen the users' access keys, so replace those too.
+    ///
+    /// Exit code: 0 if the secret was replaced, 1 if not. The nodes stay connected in both cases.
+    #[command(
+        after_help = "Examples:\n  cairn secret rotate\n  cairn secret rotate --without 10.0.0.3:7000    # skip a node that is down"
+    )]
+    Rotate {
+        /// Skip these nodes, which must be down. Each needs `cairn secret renew` before it can reconnect
+        #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
+        without: Vec<String>,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+    /// List the fingerprints of the secrets that each node accepts
+    #[command(after_help = "Example:\n  cairn secret status")]
+    Status(ConnectionArgs),
+    /// Install the current secret on a local node that missed a rotation or lost its cluster.json
+    #[command(after_help = "Example:\n  cairn secret renew --token $(ssh one cairn node token)")]
+    Renew {
+        /// Join token, from `cairn node token` on another node
+        #[arg(long, value_name = "TOKEN", env = "CAIRN_JOIN_TOKEN", hide_env_values = true)]
+        token: String,
+        /// Configuration directory of the node on this machine
+        #[arg(long, value_name = "DIR", env = "CAIRN_DIR", default_value = NODE_DIR_DEFAULT)]
+        dir: PathBuf,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
 }
 
-/// Changes the secret.
-pub async fn rotate(args: &RotateArgs) -> anyhow::Result<Secrets> {
-    let query = client::query(&[("without", &args.without.join(","))]);
-    let question = Question::change(SECRET_PATH, &query);
-    let answer = client::one_of(&Target::find(&args.server)?, question, &*SystemClock::start()).await?;
-    Ok(serde_json::from_slice(&answer)?)
-}
-
-/// What came of a change, for people.
-pub fn rotated(secrets: &Secrets) -> String {
-    let head = "the nodes have a new secret, and the old one opens nothing any more\n";
-    let tail = "tokens from before are worth nothing: `cairn node token` prints new ones\n";
-    format!("{head}{}{tail}", show(secrets))
-}
-
-/// The nodes and what their secrets are told apart by.
-pub fn show(secrets: &Secrets) -> String {
-    let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
-    table.set_header(["NODE", "ADDRESS", "SECRET"]);
-    for holder in &secrets.nodes {
-        let accepted = match (&holder.problem, &holder.secrets[..]) {
-            (Some(problem), _) => problem.clone(),
-            (None, [newest, before]) => format!("{newest}, and still {before}: run `cairn secret rotate` again"),
-            (None, accepted) => accepted.join(", "),
-        };
-        table.add_row([holder.node.clone(), holder.address.clone().unwrap_or_else(|| "-".to_owned()), accepted]);
+pub async fn run(command: SecretCommand) -> anyhow::Result<ExitCode> {
+    let mut text = Text::default();
+    match command {
+        SecretCommand::Status(args) => {
+            let status = args.client()?.call(endpoints::GET_SECRET, &Empty {}).await?;
+            output::print(args.json, &status, render(&status))?;
+        }
+        SecretCommand::Rotate { without, connection } => {
+            let status = connection.client()?.call(endpoints::ROTATE_SECRET, &RotateSecretRequest { without }).await?;
+            text.line("the secret was rotated, and the old secret is revoked");
+            text.append(&render(&status));
+            text.line("earlier join tokens are invalid: `cairn node token` prints a new one");
+            output::print(connection.json, &status, text.into())?;
+        }
+        SecretCommand::Renew { token, dir, json } => {
+            let renewed = cairn_node::setup::renew::run(&dir, &token).await?;
+            text.line(format!("wrote the current secret to {}", renewed.cluster_file.display()));
+            text.line(format!("start the node with: cairn node --config {}", renewed.config.display()));
+            output::print(json, &renewed, text.into())?;
+        }
     }
-    status::lines(&table)
+    Ok(ExitCode::SUCCESS)
+}
+
+fn render(status: &SecretStatus) -> String {
+    let mut table = Table::new(&["ADDRESS", "ID", "FINGERPRINT"]);
+    for node in &status.nodes {
+        let fingerprints = match (&node.problem, &node.fingerprints[..]) {
+            (Some(problem), _) => problem.clone(),
+            (None, [current, previous]) => {
+                format!("{current} (still accepts {previous}: run `cairn secret rotate` again)")
+            }
+            (None, fingerprints) => fingerprints.join(", "),
+        };
+        table.row(&[&or_dash(node.address.as_ref()), &node.node, &fingerprints]);
+    }
+    table.render()
 }

@@ -1,10 +1,62 @@
 //! `cairn server`: runs a standalone server.
 
+use std::net::SocketAddr;
+use std::num::NonZeroU16;
+use std::path::PathBuf;
+
 use cairn_node::config::file::FileError;
 use cairn_node::config::server::{ConfigError, ServerConfig, ServerOverrides};
 use cairn_node::runtime::server_process::{self, ServerOptions};
 
-use crate::cli::ServerArgs;
+use cairn_core::DriveId;
+use cairn_node::config::log_retention::History;
+use cairn_node::config::tls::TlsArgs;
+use clap::Args;
+
+use crate::listen_address;
+
+#[derive(Debug, Args)]
+pub struct ServerArgs {
+    /// One directory per drive, in any order. Several may be joined with colons
+    #[arg(value_name = "DIR", env = "CAIRN_DRIVES", value_delimiter = ':')]
+    drives: Vec<PathBuf>,
+    /// Configuration file; flags override it
+    #[arg(long, value_name = "FILE", env = "CAIRN_CONFIG")]
+    config: Option<PathBuf>,
+    /// Address of the S3 endpoint [default: 127.0.0.1:9000]
+    #[arg(long, value_name = "HOST:PORT", env = "CAIRN_LISTEN", value_parser = listen_address::parse)]
+    listen: Option<SocketAddr>,
+    /// Address of the unauthenticated Prometheus and health endpoints [default: off]
+    #[arg(long, value_name = "HOST:PORT", env = "CAIRN_METRICS", value_parser = listen_address::parse)]
+    metrics: Option<SocketAddr>,
+    /// Directory for key files and the server's address; must not be on a data drive. Back up its cluster.json, which is needed to
+    /// decrypt access keys [default: /var/lib/cairn]
+    #[arg(long, value_name = "DIR", env = "CAIRN_STATE")]
+    state: Option<PathBuf>,
+    /// Create a new cluster on empty drives. Use it once, and never in a systemd unit
+    #[arg(long)]
+    form: bool,
+    /// Declare these drives permanently lost and start without them. Required if too few drives remain to write the operation log
+    #[arg(long, value_name = "ID,...", value_delimiter = ',')]
+    without: Vec<DriveId>,
+    /// With --without: start even if operations stored only on those drives are lost
+    #[arg(long, requires = "without")]
+    accept_loss: bool,
+    /// Store each drive's chunk index on disk, with a cache of this size. This halves memory per chunk, but slows reads and startup
+    /// [default: index in memory]
+    #[arg(long, value_name = "MIB", env = "CAIRN_INDEX_CACHE_MIB")]
+    index_cache_mib: Option<NonZeroU16>,
+    /// Reject SigV2, which older clients use for presigned URLs and which does not cover the whole request
+    #[arg(long)]
+    no_signature_v2: bool,
+    /// Master keys for encryption at rest, one `NAME KEY` per line; must not be on a data drive. Without it, only SSE-C is available
+    #[arg(long, value_name = "FILE", env = "CAIRN_MASTER_KEYS")]
+    master_keys: Option<PathBuf>,
+    #[command(flatten)]
+    tls: TlsArgs,
+    #[command(flatten)]
+    history: History,
+}
 
 /// Runs the server until it is shut down.
 pub async fn run(args: ServerArgs) -> anyhow::Result<()> {
@@ -29,24 +81,23 @@ fn config(args: &ServerArgs) -> Result<ServerConfig, ConfigError> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::{Path, PathBuf};
+    use std::path::Path;
     use std::time::Duration;
 
-    use cairn_node::config::log_retention::History;
     use cairn_node::config::server::{LISTEN_USUAL, STATE_USUAL};
     use clap::Parser;
 
     use super::*;
-    use crate::cli::{Cli, Command};
+    use crate::commands::{Cli, Command, parse};
 
-    fn settled(line: &[&str]) -> Result<ServerConfig, ConfigError> {
+    fn resolve(line: &[&str]) -> Result<ServerConfig, ConfigError> {
         let parsed = Cli::try_parse_from(["cairn", "server"].iter().chain(line)).unwrap();
         let Command::Server(args) = parsed.command else { panic!("another command") };
         config(&args)
     }
 
     #[test]
-    fn flags_stand_above_the_file_and_the_file_above_what_is_usual() {
+    fn flags_override_file_and_file_overrides_defaults() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("server.toml");
         std::fs::write(
@@ -55,7 +106,7 @@ mod tests {
         )
         .unwrap();
         let file = path.to_str().unwrap();
-        let from_file = settled(&["--config", file]).unwrap();
+        let from_file = resolve(&["--config", file]).unwrap();
         assert_eq!(from_file.drives, [home.path().join("a"), PathBuf::from("/b")]);
         assert_eq!((from_file.listen.port(), from_file.signature_v2), (80, false));
         assert_eq!(from_file.balancer_patience, Duration::from_secs(3));
@@ -63,23 +114,37 @@ mod tests {
         assert_eq!(from_file.state, Path::new(STATE_USUAL));
         assert_eq!(from_file.metrics.map(|metrics| metrics.port()), Some(81));
         let mixed =
-            settled(&["/c", "--config", file, "--listen", "127.0.0.1:9", "--state", "s", "--history-mib", "64"])
+            resolve(&["/c", "--config", file, "--listen", "127.0.0.1:9", "--state", "s", "--history-mib", "64"])
                 .unwrap();
         assert_eq!((mixed.drives, mixed.listen.port()), (vec![PathBuf::from("/c")], 9));
         assert_eq!(mixed.state, Path::new("s"));
         assert_eq!(from_file.history, History { days: Some(30), mib: None });
         assert_eq!(mixed.history, History { days: Some(30), mib: Some(64) });
-        assert_eq!(settled(&["/c"]).unwrap().listen, LISTEN_USUAL);
-        assert_eq!(settled(&["/c"]).unwrap().metrics, None, "nobody listens unless told to");
+        assert_eq!(resolve(&["/c"]).unwrap().listen, LISTEN_USUAL);
+        assert_eq!(resolve(&["/c"]).unwrap().metrics, None, "metrics are off by default");
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_by_name() {
-        assert!(matches!(settled(&[]), Err(ConfigError::NoDrives)));
+    fn invalid_configuration_error_names_key_and_file() {
+        assert!(matches!(resolve(&[]), Err(ConfigError::NoDrives)));
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("server.toml");
         std::fs::write(&path, "drivs = []\n").unwrap();
-        let error = settled(&["--config", path.to_str().unwrap()]).unwrap_err().to_string();
+        let error = resolve(&["--config", path.to_str().unwrap()]).unwrap_err().to_string();
         assert!(error.contains("drivs") && error.contains("server.toml"), "{error}");
+    }
+
+    #[test]
+    fn accept_loss_requires_drive_ids() {
+        assert!(parse("cairn server a b c --form").is_ok());
+        assert!(parse("cairn server a --accept-loss").is_err());
+        let Ok(Command::Server(args)) =
+            parse("cairn server a:b --without 00000000000000ab,00000000000000cd --accept-loss")
+        else {
+            panic!("rejected")
+        };
+        assert_eq!((args.drives.len(), args.without), (2, vec![DriveId(0xab), DriveId(0xcd)]));
+        assert!(parse("cairn server a --without x").is_err());
+        assert!(parse("cairn drive replace disk-3 /srv/disk-7 --dir x").is_ok());
     }
 }

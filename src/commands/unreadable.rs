@@ -1,56 +1,53 @@
-//! `cairn unreadable`: asks page by page, and prints each object as it is found.
+//! `cairn unreadable`: lists unreadable object versions, printing each page as it arrives.
 
-use std::io::Write;
+use std::io::Write as _;
+use std::process::ExitCode;
 
-use cairn_core::clock::SystemClock;
+use cairn_admin_api::api::unreadable::{UnreadableRequest, UnreadableVersion};
+use cairn_admin_api::endpoints;
+use cairn_node::format::bytes;
+use clap::Args;
 
-use crate::cli::UnreadableArgs;
-use crate::client::{self, Question, Target};
-use crate::output::status;
-use cairn_node::admin::unreadable::{Page, UNREADABLE_PATH, Unreadable};
+use crate::connection::ConnectionArgs;
+use crate::output;
 
-/// Prints them, a line each; how many there are.
-pub async fn run(args: &UnreadableArgs, out: &mut impl Write) -> anyhow::Result<u64> {
-    let targets = Target::find(&args.server)?;
-    let clock = SystemClock::start();
-    let (mut count, mut after, mut at_least) = (0, String::new(), false);
+#[derive(Debug, Args)]
+pub struct UnreadableArgs {
+    /// List only the objects of this bucket
+    bucket: Option<String>,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+pub async fn run(UnreadableArgs { bucket, connection }: UnreadableArgs) -> anyhow::Result<ExitCode> {
+    let (client, mut out) = (connection.client()?, std::io::stdout());
+    let mut request = UnreadableRequest { bucket, after: None };
+    let (mut count, mut truncated) = (0, false);
     loop {
-        let query = client::query(&[("after", &after), ("bucket", args.bucket.as_deref().unwrap_or_default())]);
-        let answer = client::one_of(&targets, Question::get(UNREADABLE_PATH, &query), &*clock).await?;
-        let page: Page = serde_json::from_slice(&answer)?;
-        for found in &page.found {
-            let text = if args.server.json { serde_json::to_string(found)? } else { line(found) };
-            writeln!(out, "{text}")?;
+        let page = client.call(endpoints::LIST_UNREADABLE, &request).await?;
+        for version in &page.versions {
+            writeln!(out, "{}", if connection.json { serde_json::to_string(version)? } else { render(version) })?;
         }
-        count += page.found.len() as u64;
-        at_least |= page.at_least;
-        match page.next {
-            Some(next) => after = next,
-            None => break,
+        count += page.versions.len();
+        truncated |= page.truncated;
+        request.after = page.next;
+        if request.after.is_none() {
+            break;
         }
     }
-    if !args.server.json {
-        let least = if at_least { "at least " } else { "" };
-        match count {
-            0 if !at_least => writeln!(out, "every object can be read")?,
-            _ => writeln!(out, "{least}{count} versions cannot be read")?,
-        }
+    match (count, truncated) {
+        _ if connection.json => {}
+        (0, false) => writeln!(out, "all objects are readable")?,
+        (_, false) => writeln!(out, "{count} versions cannot be read")?,
+        (_, true) => writeln!(out, "at least {count} versions cannot be read")?,
     }
-    Ok(count)
+    Ok(output::exit_code(count == 0))
 }
 
-fn line(found: &Unreadable) -> String {
-    let Unreadable { bucket, key, version, newest, bytes, why, .. } = found;
-    let key: String = key.chars().flat_map(escaped).collect();
-    let older = if *newest { String::new() } else { format!(" (version {version})") };
-    format!("{why:<12} {:>10}  {bucket}/{key}{older}", status::bytes(*bytes))
-}
-
-/// Keys may hold what a terminal obeys.
-fn escaped(char: char) -> impl Iterator<Item = char> {
-    let escaped = char.is_control().then(|| char.escape_default());
-    let plain = escaped.is_none().then_some(char);
-    escaped.into_iter().flatten().chain(plain)
+fn render(unreadable: &UnreadableVersion) -> String {
+    let UnreadableVersion { bucket, key, version, latest, reason, .. } = unreadable;
+    let version = if *latest { String::new() } else { format!(" (version {version})") };
+    format!("{reason:<12} {:>10}  {bucket}/{}{version}", bytes(unreadable.bytes), output::escape(key))
 }
 
 #[cfg(test)]
@@ -58,18 +55,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_is_one_line_whatever_its_key_is() {
-        let mut found = Unreadable {
+    fn control_characters_in_keys_are_escaped() {
+        let mut version = UnreadableVersion {
             bucket: "photos".into(),
             key: "a\nb\u{1b}[31m".into(),
             version: "null".into(),
-            newest: true,
+            latest: true,
             bytes: 2048,
             modified: String::new(),
-            why: "lost".into(),
+            reason: "lost".into(),
         };
-        assert_eq!(line(&found), "lost            2.0 KiB  photos/a\\nb\\u{1b}[31m");
-        found.newest = false;
-        assert!(line(&found).ends_with(" (version null)"));
+        assert_eq!(render(&version), "lost            2.0 KiB  photos/a\\nb\\u{1b}[31m");
+        version.latest = false;
+        assert!(render(&version).ends_with(" (version null)"));
     }
 }

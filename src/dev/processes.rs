@@ -26,12 +26,12 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cli::DevArgs;
-use crate::client::{self, Target, Trust};
+use crate::dev::DevArgs;
 use crate::dev::processes::layout::{Layout, NodePlace};
 use crate::output;
-use cairn_node::admin::STATUS_PATH;
-use cairn_node::admin::status::Status;
+use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::client::{Client, Target, Trust};
+use cairn_admin_api::{Empty, endpoints};
 use cairn_node::config::credentials::Credentials;
 use cairn_node::config::state_dir::{RunningNode, nodes_path, read_nodes, write_nodes};
 
@@ -78,11 +78,11 @@ pub async fn run(args: DevArgs, processes: u16) -> anyhow::Result<()> {
             Some((number, status)) = ended.next() => {
                 let place = layout.node(number);
                 let how = status.map_or_else(|error| error.to_string(), |status| status.to_string());
-                output::line(format_args!("node-{number} has ended ({how}); start it again with:\n  {}", place.command()));
+                output::println(format_args!("node-{number} has ended ({how}); start it again with:\n  {}", place.command()));
             }
         }
     }
-    output::aside("ending the nodes");
+    output::notice("ending the nodes");
     stop(&args.dir, &layout).await
 }
 
@@ -100,7 +100,7 @@ async fn start(dir: &Path, layout: &Layout) -> anyhow::Result<Ended> {
     let all = futures::future::try_join_all(serving);
     tokio::time::timeout(START_PATIENCE, all).await.context("not every node serves yet: see what they say above")??;
     let status = wait_for_voters(dir).await?;
-    output::line(greeting(dir, layout, &read_nodes(dir)?, &status));
+    output::println(greeting(dir, layout, &read_nodes(dir)?, &status));
     let ended = Ended::new();
     for node in running {
         ended.push(Box::pin(follow(node)));
@@ -111,7 +111,7 @@ async fn start(dir: &Path, layout: &Layout) -> anyhow::Result<Ended> {
 fn spawn(place: &NodePlace, layout: &Layout) -> anyhow::Result<Running> {
     let program = std::env::current_exe().context("this program's own path")?;
     let mut command = Command::new(program);
-    command.arg("node").arg("--config").arg(&place.config).arg("--until-input-ends");
+    command.arg("node").arg("--config").arg(&place.config).arg("--exit-on-stdin-close");
     if layout.forms(place) {
         command.arg("--form");
         command.env("CAIRN_ROOT_ACCESS_KEY", &layout.credentials().access_key);
@@ -139,28 +139,29 @@ async fn serves(node: &mut Running) -> anyhow::Result<()> {
 /// Reads what a node says until it has ended, so that it never waits for a full pipe.
 async fn follow(mut node: Running) -> (u16, io::Result<ExitStatus>) {
     while let Ok(Some(line)) = node.lines.next_line().await {
-        output::line(format_args!("node-{}: {line}", node.number));
+        output::println(format_args!("node-{}: {line}", node.number));
     }
     (node.number, node.child.wait().await)
 }
 
 /// Waits until as many nodes vote as can, and says how everything is.
-async fn wait_for_voters(dir: &Path) -> anyhow::Result<Status> {
+async fn wait_for_voters(dir: &Path) -> anyhow::Result<ClusterStatus> {
     let clock = SystemClock::start();
     let credentials = Credentials::read(dir)?.context("the root key was written before the nodes were started")?;
     let nodes = read_nodes(dir)?;
     let target = |node: &RunningNode| Target {
         endpoint: node.s3.clone(),
-        credentials: credentials.clone(),
+        access_key: credentials.access_key.clone(),
+        secret_key: credentials.secret_key.clone(),
         trust: Trust::System,
     };
-    let targets: Vec<Target> = nodes.iter().map(target).collect();
+    let client = Client::new(nodes.iter().map(target).collect(), clock);
     let until = tokio::time::Instant::now() + VOTERS_PATIENCE;
     loop {
-        let status: Status = serde_json::from_slice(&client::any(&targets, STATUS_PATH, &*clock).await?)?;
+        let status = client.call(endpoints::GET_STATUS, &Empty {}).await?;
         // How many should vote follows from how many have been heard of.
-        let heard = status.nodes.iter().filter(|node| node.standing == "alive" && node.member.is_some()).count();
-        let seated = heard >= nodes.len() && status.metadata.voters >= status.metadata.voters_wanted;
+        let heard = status.nodes.iter().filter(|node| node.is_alive() && node.member.is_some()).count();
+        let seated = heard >= nodes.len() && status.metadata.voters >= status.metadata.voters_target;
         if seated || tokio::time::Instant::now() >= until {
             return Ok(status);
         }
@@ -168,7 +169,7 @@ async fn wait_for_voters(dir: &Path) -> anyhow::Result<Status> {
     }
 }
 
-fn greeting(dir: &Path, layout: &Layout, nodes: &[RunningNode], status: &Status) -> String {
+fn greeting(dir: &Path, layout: &Layout, nodes: &[RunningNode], status: &ClusterStatus) -> String {
     let mut lines = vec![format!(
         "Cairn {}: {} node processes serve S3 (data is {}, {} of the nodes vote)",
         env!("CARGO_PKG_VERSION"),
@@ -205,7 +206,7 @@ async fn stop(dir: &Path, layout: &Layout) -> anyhow::Result<()> {
     let until = tokio::time::Instant::now() + STOP_PATIENCE;
     while pids.iter().any(|pid| !has_ended(pid.as_raw_nonzero().get().unsigned_abs())) {
         if tokio::time::Instant::now() >= until {
-            output::aside("some nodes do not end by themselves and are killed");
+            output::notice("some nodes do not end by themselves and are killed");
             signal_all(&pids, Signal::KILL);
             break;
         }

@@ -1,36 +1,32 @@
-//! Whoever moves data is asked first: the plan has been shown, and a script says `--yes`.
+//! The confirmation prompt for commands that move or delete data.
 
 use std::io::{BufRead, IsTerminal, Write};
 
-/// Nothing was changed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoConsent {
-    /// Nobody is there to be asked.
-    #[error("nobody is there to be asked, and nothing was changed: say --yes to do what the plan says")]
-    NobodyThere,
-    /// The answer was no.
-    #[error("nothing was changed")]
-    Refused,
+pub enum NotConfirmed {
+    #[error("cannot ask for confirmation without a terminal, so nothing was changed: use --yes to proceed")]
+    NoTerminal,
+    #[error("cancelled; nothing was changed")]
+    Declined,
 }
 
-/// Asks on the terminal, unless `yes` was said already.
-pub fn consent(yes: bool, question: &str) -> Result<(), NoConsent> {
+/// Prompts on the terminal, unless `--yes` was given. An I/O error counts as no.
+pub fn confirm(yes: bool, prompt: &str) -> Result<(), NotConfirmed> {
     if yes {
         return Ok(());
     }
     let input = std::io::stdin();
     if !input.is_terminal() {
-        return Err(NoConsent::NobodyThere);
+        return Err(NotConfirmed::NoTerminal);
     }
-    eprint!("{question} [y/N] ");
-    let mut answer = String::new();
-    // Who cannot be heard has not agreed.
-    let heard = std::io::stderr().flush().and_then(|()| input.lock().read_line(&mut answer));
-    if heard.is_ok() && agrees(&answer) { Ok(()) } else { Err(NoConsent::Refused) }
+    eprint!("{prompt} [y/N] ");
+    let mut reply = String::new();
+    let read = std::io::stderr().flush().and_then(|()| input.lock().read_line(&mut reply));
+    if read.is_ok() && is_yes(&reply) { Ok(()) } else { Err(NotConfirmed::Declined) }
 }
 
-fn agrees(answer: &str) -> bool {
-    matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes")
+fn is_yes(reply: &str) -> bool {
+    matches!(reply.trim().to_ascii_lowercase().as_str(), "y" | "yes")
 }
 
 #[cfg(test)]
@@ -38,9 +34,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_yes_is_one() {
-        assert!(agrees("y\n") && agrees(" YES \n"));
-        assert!(!agrees("") && !agrees("\n") && !agrees("yesterday"));
-        assert_eq!(consent(true, "?"), Ok(()));
+    fn only_y_or_yes_confirms() {
+        assert!(is_yes("y\n") && is_yes(" YES \n"));
+        assert!(!is_yes("") && !is_yes("\n") && !is_yes("yesterday"));
+        assert_eq!(confirm(true, "?"), Ok(()));
     }
 }

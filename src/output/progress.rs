@@ -1,94 +1,79 @@
-//! How far a command is that takes long: on a terminal one line with a bar, written over again and again; elsewhere, as in the log of a job, a
-//! line now and then. Always on standard error, so that what a command prints stays what it was asked for.
+//! Progress of a long-running command, on standard error: a progress bar on a terminal, otherwise an occasional line.
 
-use std::io::{IsTerminal, Stderr, Write};
+use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-/// How wide a bar is.
-const BAR_WIDTH: usize = 24;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
-/// Where nobody watches, a line is worth reading when this much time has passed.
-const LINE_EVERY: Duration = Duration::from_secs(10);
+/// The minimum interval between lines when standard error is not a terminal.
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The progress of one command. What stands on the terminal goes when this is dropped.
+/// The bar is erased when this is dropped.
 #[derive(Debug)]
-pub struct Progress<W: Write = Stderr> {
-    out: W,
-    terminal: bool,
-    said: Option<(String, Instant)>,
-    /// The most that was left.
-    most: u64,
+pub struct Progress {
+    bar: ProgressBar,
+    /// The largest amount of remaining work seen, which is taken as the total.
+    total: u64,
+    last_line: Option<(String, Instant)>,
 }
 
 impl Progress {
-    /// On standard error.
-    pub fn shown() -> Self {
-        let out = std::io::stderr();
-        Self { terminal: out.is_terminal(), out, said: None, most: 0 }
-    }
-}
-
-impl<W: Write> Progress<W> {
-    /// So much is left, in whatever it is counted; how much there was is what was left at first.
-    pub fn left(&mut self, left: u64, text: &str) {
-        self.most = self.most.max(left);
-        let done = (self.most - left) as f64 / self.most.max(1) as f64;
-        self.say(&format!("{} {text}", bar(done)));
+    pub fn new() -> Self {
+        Self { bar: ProgressBar::no_length().with_finish(ProgressFinish::AndClear), total: 0, last_line: None }
     }
 
-    /// Something of which nobody knows how long it takes.
-    pub fn say(&mut self, text: &str) {
-        let now = Instant::now();
-        // Whoever does not hear it misses nothing.
-        if self.terminal {
-            write!(self.out, "\r\x1b[K{text}").and_then(|()| self.out.flush()).unwrap_or_default();
-        } else if self.said.as_ref().is_none_or(|(said, at)| said != text && now - *at >= LINE_EVERY) {
-            writeln!(self.out, "{text}").unwrap_or_default();
-        } else {
-            return;
-        }
-        self.said = Some((text.to_owned(), now));
+    /// Reports the amount of work remaining, in any unit.
+    pub fn remaining(&mut self, remaining: u64, text: &str) {
+        self.total = self.total.max(remaining);
+        let (done, total) = (self.total - remaining, self.total.max(1));
+        self.bar.set_length(total);
+        self.bar.set_position(done);
+        self.show("[{bar:24}] {wide_msg}", format!("{:3}% {text}", done * 100 / total));
     }
-}
 
-impl<W: Write> Drop for Progress<W> {
-    fn drop(&mut self) {
-        if self.terminal && self.said.is_some() {
-            write!(self.out, "\r\x1b[K").and_then(|()| self.out.flush()).unwrap_or_default();
+    /// Reports an activity of unknown length.
+    pub fn message(&mut self, text: &str) {
+        self.show("{wide_msg}", text.to_owned());
+    }
+
+    fn show(&mut self, template: &str, text: String) {
+        if !self.bar.is_hidden() {
+            let style = ProgressStyle::with_template(template).expect("the template is valid");
+            self.bar.set_style(style.progress_chars("#."));
+            self.bar.set_message(text);
+        } else if self.line_is_due(&text, Instant::now()) {
+            writeln!(std::io::stderr(), "{text}").unwrap_or_default();
         }
     }
-}
 
-/// A bar and its percentage; it is full only when nothing is left.
-fn bar(done: f64) -> String {
-    let full = (done.clamp(0.0, 1.0) * BAR_WIDTH as f64) as usize;
-    format!("[{}{}] {:3}%", "#".repeat(full), ".".repeat(BAR_WIDTH - full), (done * 100.0) as u32)
+    fn line_is_due(&mut self, text: &str, now: Instant) -> bool {
+        let due = self.last_line.as_ref().is_none_or(|(last, at)| last != text && now - *at >= LINE_INTERVAL);
+        if due {
+            self.last_line = Some((text.to_owned(), now));
+        }
+        due
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn told(terminal: bool) -> String {
-        let mut out = Vec::new();
-        let mut progress = Progress { out: &mut out, terminal, said: None, most: 0 };
-        progress.left(200, "chunks move");
-        progress.left(50, "chunks move");
-        progress.left(0, "chunks move");
-        drop(progress);
-        String::from_utf8(out).unwrap()
+    #[test]
+    fn bar_is_relative_to_the_largest_remainder() {
+        let mut progress = Progress { bar: ProgressBar::hidden(), ..Progress::new() };
+        for (remaining, done) in [(200, 0), (50, 150), (0, 200)] {
+            progress.remaining(remaining, "moving chunks");
+            assert_eq!((progress.bar.position(), progress.bar.length()), (done, Some(200)));
+        }
     }
 
     #[test]
-    fn a_terminal_sees_one_line_that_goes_in_the_end() {
-        let text = told(true);
-        assert!(!text.contains('\n') && text.ends_with("\r\x1b[K"), "{text:?}");
-        assert!(text.contains("[........................]   0% chunks move"), "{text:?}");
-        assert!(text.contains("[##################......]  75%") && text.contains("] 100%"), "{text:?}");
-    }
-
-    #[test]
-    fn a_log_is_not_filled_with_it() {
-        assert_eq!(told(false), "[........................]   0% chunks move\n");
+    fn lines_are_rate_limited_and_not_repeated() {
+        let (mut progress, start) = (Progress::new(), Instant::now());
+        assert!(progress.line_is_due("a", start));
+        assert!(!progress.line_is_due("b", start + LINE_INTERVAL / 2));
+        assert!(!progress.line_is_due("a", start + LINE_INTERVAL));
+        assert!(progress.line_is_due("b", start + LINE_INTERVAL));
     }
 }

@@ -1,4 +1,4 @@
-//! One client of the server: its connection, its signatures, and what may come back instead of an answer.
+//! A minimal S3 client with one connection.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -16,82 +16,71 @@ use hyper_util::rt::TokioExecutor;
 use rustls::ClientConfig;
 
 use crate::endpoint::Endpoint;
-use crate::payload::{Mismatch, Walk};
+use crate::payload::{Mismatch, RingBody};
 use crate::signature::{EMPTY_SHA256, Key, Signed, Signer};
 use crate::xml;
 
-/// The most bytes of an answer that is kept whole: a page of 1,000 keys is far below.
+/// The limit for a buffered response. A listing of 1,000 keys is far smaller.
 const TEXT_BYTES_MAX: usize = 8 << 20;
 
-/// Why an operation did not come to what it should.
+/// Why an operation failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Failure {
-    /// The server said no.
     #[error("{status} {code}{}{message}", if message.is_empty() { "" } else { ": " })]
-    Refused {
-        /// The HTTP status.
+    Rejected {
         status: u16,
-        /// The S3 code; empty where the answer has no body to hold one.
+        /// The S3 error code; empty if the response has no body.
         code: String,
-        /// What it said to people.
         message: String,
     },
-    /// The connection could not be made, or broke.
     #[error("connection: {0}")]
     Connection(String),
-    /// Nothing came for too long.
     #[error("timeout")]
     TimedOut,
-    /// The server said yes and sent something else than was put there.
     #[error("wrong content: {0}")]
     Content(#[from] Mismatch),
-    /// The server said yes in words that cannot be understood.
-    #[error("unintelligible answer: {0}")]
-    Answer(&'static str),
+    #[error("malformed response: {0}")]
+    MalformedResponse(&'static str),
 }
 
 impl Failure {
-    /// Under which name it is counted.
+    /// The label under which the failure is counted.
     pub fn label(&self) -> String {
         match self {
-            Self::Refused { status, code, .. } if code.is_empty() => status.to_string(),
-            Self::Refused { status, code, .. } => format!("{status} {code}"),
+            Self::Rejected { status, code, .. } if code.is_empty() => status.to_string(),
+            Self::Rejected { status, code, .. } => format!("{status} {code}"),
             Self::Connection(_) => "connection".to_owned(),
             Self::TimedOut => "timeout".to_owned(),
             Self::Content(_) => "wrong content".to_owned(),
-            Self::Answer(_) => "unintelligible answer".to_owned(),
+            Self::MalformedResponse(_) => "malformed response".to_owned(),
         }
     }
 }
 
-/// One request.
 #[derive(Debug)]
-pub struct Ask<'a> {
-    /// `GET`, `PUT` and so on.
+pub struct S3Request<'a> {
     pub method: Method,
-    /// The path, in letters that need no encoding.
+    /// Must not need URL encoding.
     pub path: &'a str,
-    /// The query: encoded, sorted by name, every name with an `=`.
+    /// URL-encoded and sorted by name, with `=` after every name.
     pub query: &'a str,
-    /// The body.
-    pub body: Walk,
-    /// The body's SHA-256 in hexadecimal, or what stands for it.
+    pub body: RingBody,
+    /// The body's SHA-256 in hexadecimal, or `UNSIGNED-PAYLOAD`.
     pub sha256: &'a str,
-    /// The body's MD5 in base64, where the operation demands it.
+    /// The body's MD5 in base64, for operations that require it.
     pub md5: Option<&'a str>,
 }
 
-impl<'a> Ask<'a> {
+impl<'a> S3Request<'a> {
     /// A request without a body.
-    pub fn of(method: Method, path: &'a str, query: &'a str) -> Self {
-        Self { method, path, query, body: Walk::none(), sha256: EMPTY_SHA256, md5: None }
+    pub fn new(method: Method, path: &'a str, query: &'a str) -> Self {
+        Self { method, path, query, body: RingBody::empty(), sha256: EMPTY_SHA256, md5: None }
     }
 }
 
-/// A client with a connection of its own.
 #[derive(Debug)]
 pub struct S3Client {
-    http: Client<HttpsConnector<HttpConnector>, Walk>,
+    http: Client<HttpsConnector<HttpConnector>, RingBody>,
     endpoint: Endpoint,
     host: HeaderValue,
     signer: Signer,
@@ -99,7 +88,7 @@ pub struct S3Client {
 }
 
 impl S3Client {
-    /// A client of this server; it connects when it is first used.
+    /// Creates a client. It connects on first use.
     pub fn new(endpoint: &Endpoint, (key, tls): (Key, ClientConfig), region: &str, clock: Arc<dyn Clock>) -> Self {
         let mut plain = HttpConnector::new();
         plain.set_nodelay(true);
@@ -107,69 +96,73 @@ impl S3Client {
         let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
         let connector = connector.wrap_connector(plain);
         let http = Client::builder(TokioExecutor::new()).pool_max_idle_per_host(1).build(connector);
-        let host = HeaderValue::from_str(endpoint.host()).expect("an authority is made of letters that headers have");
+        let host = HeaderValue::from_str(endpoint.host()).expect("a URI authority is a valid header value");
         Self { http, endpoint: endpoint.clone(), host, signer: Signer::new(key, region), clock }
     }
 
-    /// Sends a request. The answer is one that says yes.
-    pub async fn send(&mut self, ask: Ask<'_>) -> Result<Response<Incoming>, Failure> {
-        const VALUE: &str = "hexadecimal, dates and keys are made of letters that headers have";
-        let Ask { method, path, query, body, sha256, md5 } = ask;
+    /// Sends a request. A status other than 2xx is an error.
+    pub async fn send(&mut self, request: S3Request<'_>) -> Result<Response<Incoming>, Failure> {
+        const VALUE: &str = "hashes and dates are valid header values";
+        let S3Request { method, path, query, body, sha256, md5 } = request;
         let host = self.endpoint.host();
         let signed = Signed { method: method.as_str(), host, path, query, body: sha256 };
-        let (moment, authorization) = self.signer.sign(signed, self.clock.wall());
-        let mark = if query.is_empty() { "" } else { "?" };
+        let (timestamp, authorization) = self.signer.sign(signed, self.clock.wall());
+        let separator = if query.is_empty() { "" } else { "?" };
         let value = |text: &str| HeaderValue::from_str(text);
         let mut request = Request::builder()
             .method(method)
-            .uri(format!("{}://{host}{path}{mark}{query}", self.endpoint.scheme()))
+            .uri(format!("{}://{host}{path}{separator}{query}", self.endpoint.scheme()))
             .header(HOST, self.host.clone())
             .header(HeaderName::from_static("x-amz-content-sha256"), value(sha256).expect(VALUE))
-            .header(HeaderName::from_static("x-amz-date"), value(&moment).expect(VALUE))
-            .header(AUTHORIZATION, value(&authorization).map_err(|_| Failure::Answer("the access key is no text"))?)
+            .header(HeaderName::from_static("x-amz-date"), value(&timestamp).expect(VALUE))
+            .header(
+                AUTHORIZATION,
+                value(&authorization)
+                    .map_err(|_| Failure::MalformedResponse("the access key is not a valid header value"))?,
+            )
             .header(CONTENT_LENGTH, body.left());
         if let Some(md5) = md5 {
             request = request.header(HeaderName::from_static("content-md5"), value(md5).expect(VALUE));
         }
-        let request = request.body(body).expect("paths and queries are made of letters that addresses have");
-        let response = self.http.request(request).await.map_err(|error| Failure::Connection(innermost(&error)))?;
+        let request = request.body(body).expect("the path and query are URL-encoded");
+        let response = self.http.request(request).await.map_err(|error| Failure::Connection(root_cause(&error)))?;
         if response.status().is_success() {
             return Ok(response);
         }
         let status = response.status().as_u16();
         let text = text_of(response).await.unwrap_or_default();
-        let said = |name| xml::text(&text, name).unwrap_or_default();
-        Err(Failure::Refused { status, code: said("Code"), message: said("Message") })
+        let field = |name| xml::text(&text, name).unwrap_or_default();
+        Err(Failure::Rejected { status, code: field("Code"), message: field("Message") })
     }
 
-    /// Sends a request whose answer is a text, or nothing.
-    pub async fn ask(&mut self, ask: Ask<'_>) -> Result<String, Failure> {
-        text_of(self.send(ask).await?).await
+    /// Sends a request and buffers the response body.
+    pub async fn send_buffered(&mut self, request: S3Request<'_>) -> Result<String, Failure> {
+        text_of(self.send(request).await?).await
     }
 }
 
 async fn text_of(response: Response<Incoming>) -> Result<String, Failure> {
     let body = Limited::new(response.into_body(), TEXT_BYTES_MAX).collect().await;
-    let bytes: Bytes = body.map_err(|error| Failure::Connection(innermost(&*error)))?.to_bytes();
+    let bytes: Bytes = body.map_err(|error| Failure::Connection(root_cause(&*error)))?.to_bytes();
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// The innermost cause says most: `connection refused` rather than `client error`.
-pub(crate) fn innermost(error: &(dyn Error + 'static)) -> String {
+/// The root cause of an error: `connection refused` instead of `client error`.
+pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
     let mut at = error;
     while let Some(cause) = cause(at) {
         at = cause;
     }
     match at.downcast_ref() {
-        // What anybody hears who says https:// to a server that does not.
+        // This is how rustls reports a server that responds in plain HTTP.
         Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
-            "no TLS is spoken there: try http://".to_owned()
+            "the server does not use TLS: try http://".to_owned()
         }
         _ => at.to_string(),
     }
 }
 
-/// What is behind an error. One of input and output names as its source what is behind the error that it wraps, and not that one.
+/// Like `Error::source`, but includes the error wrapped by an `io::Error`, which `source` skips.
 fn cause<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'static)> {
     match error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
         Some(wrapped) => Some(wrapped),
@@ -177,7 +170,7 @@ fn cause<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'stati
     }
 }
 
-/// A text as it may stand in a query.
+/// URL-encodes a query value as SigV4 requires.
 pub fn encode(text: &str) -> String {
     text.bytes().fold(String::new(), |mut encoded, byte| {
         if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
@@ -194,8 +187,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failures_are_counted_by_what_they_are() {
-        let refused = |status, code: &str| Failure::Refused { status, code: code.into(), message: "m".into() };
+    fn failures_have_labels() {
+        let refused = |status, code: &str| Failure::Rejected { status, code: code.into(), message: "m".into() };
         assert_eq!(refused(503, "SlowDown").label(), "503 SlowDown");
         assert_eq!(refused(404, "").label(), "404");
         assert_eq!(Failure::Connection("reset".into()).label(), "connection");
@@ -203,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn queries_are_encoded_as_signatures_want_them() {
+    fn query_encoding_follows_sigv4() {
         assert_eq!(encode("a/b+c=d e~f"), "a%2Fb%2Bc%3Dd%20e~f");
     }
 }

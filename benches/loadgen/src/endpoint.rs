@@ -1,22 +1,20 @@
-//! The server's address.
+//! The server's URL.
 
 use http::Uri;
 use http::uri::Scheme;
 
-/// Where requests go: `http://HOST[:PORT]` or `https://...`, and nothing behind it.
+/// `http://HOST[:PORT]` or `https://HOST[:PORT]`, without a path or query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
     scheme: Scheme,
     host: String,
 }
 
-/// Something that is no address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0} is not an address such as http://127.0.0.1:9000 or https://s3.example.org")]
+#[error("invalid endpoint {0}: expected a URL such as http://127.0.0.1:9000 or https://s3.example.org")]
 pub struct InvalidEndpoint(String);
 
 impl Endpoint {
-    /// Reads an address.
     pub fn parse(text: &str) -> Result<Self, InvalidEndpoint> {
         let malformed = || InvalidEndpoint(text.to_owned());
         let uri: Uri = text.parse().map_err(|_| malformed())?;
@@ -30,12 +28,11 @@ impl Endpoint {
         Ok(Self { scheme: scheme.clone(), host: authority.as_str().to_owned() })
     }
 
-    /// `http` or `https`.
     pub fn scheme(&self) -> &str {
         self.scheme.as_str()
     }
 
-    /// Host and port, as they stand in the header.
+    /// The value of the `Host` header.
     pub fn host(&self) -> &str {
         &self.host
     }
@@ -46,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_that_cannot_be_asked_are_refused() {
+    fn invalid_endpoints_are_rejected() {
         for text in ["http://127.0.0.1:9000", "http://127.0.0.1:9000/", "http://store.example", "http://[::1]:9000"] {
             Endpoint::parse(text).unwrap();
         }

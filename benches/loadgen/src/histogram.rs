@@ -1,100 +1,59 @@
-//! Latencies, counted into buckets whose width grows with the value: any number of them in a few KiB, and every figure
-//! within 1 % of the truth.
-//!
-//! ```text
-//! microseconds   0 .. 127            128 .. 255        256 .. 511         512 .. 1023   ...
-//! buckets        one for each value  one for each      one for each two   one for four  ...
-//! ```
+//! A latency histogram with microsecond resolution and an error below 1 %.
 
 use std::time::Duration;
 
-/// How many buckets each doubling has: a value is at most 1/128 of itself away from its bucket's edge.
-const PER_DOUBLING: usize = 128;
+/// Larger values (about twelve days) are clamped.
+const MICROS_MAX: u64 = 1 << 40;
 
-/// How many doublings there are behind the first run: up to 2^40 us, some twelve days.
-const DOUBLINGS: usize = 33;
-
-/// Counted durations.
 #[derive(Debug, Clone)]
 pub struct Histogram {
-    counts: Vec<u64>,
-    count: u64,
+    buckets: hdrhistogram::Histogram<u64>,
+    /// The sum and the maximum are kept exactly; the buckets would round them.
     sum_us: u64,
     max_us: u64,
 }
 
 impl Default for Histogram {
     fn default() -> Self {
-        Self { counts: vec![0; PER_DOUBLING * (DOUBLINGS + 1)], count: 0, sum_us: 0, max_us: 0 }
+        let buckets = hdrhistogram::Histogram::new_with_max(MICROS_MAX, 2).expect("the bounds are valid");
+        Self { buckets, sum_us: 0, max_us: 0 }
     }
-}
-
-fn bucket_of(us: u64) -> usize {
-    let us = us.min((1 << 40) - 1);
-    if us < PER_DOUBLING as u64 {
-        return us as usize;
-    }
-    let doubling = (us.ilog2() - PER_DOUBLING.ilog2()) as usize;
-    PER_DOUBLING * (doubling + 1) + (us >> doubling) as usize - PER_DOUBLING
-}
-
-/// The largest value that a bucket holds.
-fn upper_edge(bucket: usize) -> u64 {
-    if bucket < PER_DOUBLING {
-        return bucket as u64;
-    }
-    let (doubling, within) = (bucket / PER_DOUBLING - 1, bucket % PER_DOUBLING);
-    (((PER_DOUBLING + within + 1) as u64) << doubling) - 1
 }
 
 impl Histogram {
-    /// Counts one.
     pub fn record(&mut self, duration: Duration) {
         let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        self.counts[bucket_of(us)] += 1;
-        self.count += 1;
+        self.buckets.saturating_record(us);
         self.sum_us = self.sum_us.saturating_add(us);
         self.max_us = self.max_us.max(us);
     }
 
-    /// Adds what another has counted.
     pub fn merge(&mut self, other: &Self) {
-        for (count, more) in self.counts.iter_mut().zip(&other.counts) {
-            *count += more;
-        }
-        self.count += other.count;
+        self.buckets.add(&other.buckets).expect("all histograms have the same bounds");
         self.sum_us = self.sum_us.saturating_add(other.sum_us);
         self.max_us = self.max_us.max(other.max_us);
     }
 
-    /// How many were counted.
     pub fn count(&self) -> u64 {
-        self.count
+        self.buckets.len()
     }
 
-    /// What this share of them did not exceed, in milliseconds; zero when nothing was counted. The share is in hundredths
-    /// of a percent: 9,900 is the 99th hundredth.
+    /// The quantile in milliseconds, or zero if the histogram is empty. 9,900 selects the 99th percentile.
     pub fn quantile_ms(&self, ten_thousandths: u64) -> f64 {
-        assert!(ten_thousandths <= 10_000, "a share of the whole");
-        let rank = (self.count * ten_thousandths).div_ceil(10_000).max(1);
-        let mut seen = 0;
-        for (bucket, count) in self.counts.iter().enumerate() {
-            seen += count;
-            if seen >= rank {
-                return upper_edge(bucket).min(self.max_us) as f64 / 1000.0;
-            }
-        }
-        0.0
+        assert!(ten_thousandths <= 10_000, "quantile out of range");
+        // Aim half a sample below the exact rank, so that floating-point rounding cannot select the next sample.
+        let rank = (self.count() * ten_thousandths).div_ceil(10_000).max(1);
+        let quantile = (rank as f64 - 0.5) / self.count().max(1) as f64;
+        self.buckets.value_at_quantile(quantile).min(self.max_us) as f64 / 1000.0
     }
 
-    /// The greatest, in milliseconds.
     pub fn max_ms(&self) -> f64 {
         self.max_us as f64 / 1000.0
     }
 
-    /// The mean, in milliseconds; zero when nothing was counted.
+    /// The mean in milliseconds, or zero if the histogram is empty.
     pub fn mean_ms(&self) -> f64 {
-        self.sum_us as f64 / self.count.max(1) as f64 / 1000.0
+        self.sum_us as f64 / self.count().max(1) as f64 / 1000.0
     }
 }
 
@@ -111,22 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn buckets_follow_one_another_without_a_gap() {
-        let mut before = None;
-        for bucket in 0..PER_DOUBLING * (DOUBLINGS + 1) {
-            let edge = upper_edge(bucket);
-            assert_eq!(bucket_of(edge), bucket);
-            if let Some(before) = before {
-                assert_eq!(bucket_of(before + 1), bucket);
-            }
-            before = Some(edge);
-        }
-        assert_eq!(before, Some((1 << 40) - 1));
-        assert_eq!(bucket_of(u64::MAX), PER_DOUBLING * (DOUBLINGS + 1) - 1);
-    }
-
-    #[test]
-    fn quantiles_are_of_what_was_counted() {
+    fn quantiles_match_recorded_values() {
         let histogram = of(1..=1000);
         assert_eq!(histogram.count(), 1000);
         assert!((histogram.quantile_ms(5_000) - 0.5).abs() < 0.005);
@@ -139,15 +83,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_quantile_is_within_a_hundredth(mut values in prop::collection::vec(0u64..1 << 40, 1..200), share in 1u64..=10_000) {
+        fn every_quantile_is_within_one_percent(mut values in prop::collection::vec(0u64..1 << 40, 1..200), share in 1u64..=10_000) {
             let (left, right) = values.split_at(values.len() / 2);
             let mut histogram = of(left.iter().copied());
             histogram.merge(&of(right.iter().copied()));
             values.sort_unstable();
             let rank = (values.len() as u64 * share).div_ceil(10_000).max(1);
-            let truth = values[rank as usize - 1] as f64 / 1000.0;
-            let said = histogram.quantile_ms(share);
-            prop_assert!(said >= truth && said <= truth * 1.01 + 0.001, "{said} for {truth}");
+            let exact = values[rank as usize - 1] as f64 / 1000.0;
+            let reported = histogram.quantile_ms(share);
+            prop_assert!(reported >= exact && reported <= exact * 1.01 + 0.001, "{reported} for {exact}");
         }
     }
 }

@@ -1,6 +1,5 @@
-//! Bodies. One ring of bytes that look random is made before the run; the body of an object is a run along it, from a place that
-//! the object's number decides. So a body costs nothing when it is sent, it does not compress, and what comes back can be
-//! told from what another object would have brought.
+//! Object bodies. Each body is a slice of one ring buffer of random bytes, starting at an offset derived from the
+//! object number. Bodies therefore cost nothing to generate, do not compress, and can be verified.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -11,18 +10,16 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use sha2::{Digest, Sha256};
 
-use crate::draw::Draw;
+use crate::rng::Rng;
 
-/// How many bytes the ring has. Longer bodies go round it again.
+/// Longer bodies wrap around.
 const RING_BYTES: usize = 4 << 20;
 
-/// From how many places bodies start. Few, so that the hash of each is known after the first time.
+/// The number of distinct start offsets. It is small so that their hashes can be cached.
 const STARTS: u64 = 64;
 
-/// The most bytes in one frame: what one call hands to the kernel.
 const FRAME_BYTES_MAX: u64 = 256 * 1024;
 
-/// All bodies of a run.
 #[derive(Debug)]
 pub struct Payload {
     ring: Bytes,
@@ -30,24 +27,22 @@ pub struct Payload {
 }
 
 impl Payload {
-    /// The bodies of a seed.
     pub fn new(seed: u64) -> Self {
-        let mut draw = Draw::new(seed);
-        let ring: Vec<u8> = (0..RING_BYTES / 8).flat_map(|_| draw.bits().to_le_bytes()).collect();
+        let mut rng = Rng::new(seed);
+        let ring: Vec<u8> = (0..RING_BYTES / 8).flat_map(|_| rng.bits().to_le_bytes()).collect();
         Self { ring: ring.into(), hashes: (0..STARTS).map(|_| OnceLock::new()).collect() }
     }
 
-    /// The body of an object, of so many bytes.
-    pub fn body(&self, object: u64, length: u64) -> Walk {
+    pub fn body(&self, object: u64, length: u64) -> RingBody {
         let start = (object % STARTS) as usize * (RING_BYTES / STARTS as usize);
-        Walk { ring: self.ring.clone(), at: start, left: length }
+        RingBody { ring: self.ring.clone(), at: start, left: length }
     }
 
-    /// The SHA-256 of a body, in hexadecimal. Computed once for each start and the length that was asked for first.
+    /// The SHA-256 of a body in hexadecimal. For each start offset, the hash of the first length requested is cached.
     pub fn sha256(&self, object: u64, length: u64) -> String {
         let compute = || {
-            let (mut hash, mut walk) = (Sha256::new(), self.body(object, length));
-            while let Some(piece) = walk.next_piece() {
+            let (mut hash, mut body) = (Sha256::new(), self.body(object, length));
+            while let Some(piece) = body.next_piece() {
                 hash.update(&piece);
             }
             hex::encode(hash.finalize())
@@ -57,38 +52,32 @@ impl Payload {
     }
 }
 
-/// A body on its way: where it stands on the ring, and how much of it is left.
+/// A position in the ring and the number of bytes remaining.
 #[derive(Debug, Clone)]
-pub struct Walk {
+pub struct RingBody {
     ring: Bytes,
     at: usize,
     left: u64,
 }
 
-/// What came back is not what went up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Mismatch {
-    /// Other bytes.
-    #[error("other bytes came back than were put")]
+    #[error("the content differs from what was uploaded")]
     Bytes,
-    /// Fewer, or more.
-    #[error("another number of bytes came back than was put")]
+    #[error("the length differs from what was uploaded")]
     Length,
 }
 
-impl Walk {
-    /// A body of these bytes.
+impl RingBody {
     pub fn of(bytes: Bytes) -> Self {
         let left = bytes.len() as u64;
         Self { ring: bytes, at: 0, left }
     }
 
-    /// No body.
-    pub fn none() -> Self {
+    pub fn empty() -> Self {
         Self::of(Bytes::new())
     }
 
-    /// How much of it is left.
     pub fn left(&self) -> u64 {
         self.left
     }
@@ -104,7 +93,7 @@ impl Walk {
         Some(piece)
     }
 
-    /// Compares the next bytes with what they should be.
+    /// Checks that `found` matches the next bytes of the body, and advances past them.
     pub fn compare(&mut self, mut found: &[u8]) -> Result<(), Mismatch> {
         while !found.is_empty() {
             let mut rest = Self { left: self.left.min(found.len() as u64), ..self.clone() };
@@ -119,7 +108,7 @@ impl Walk {
     }
 }
 
-impl Body for Walk {
+impl Body for RingBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -140,12 +129,12 @@ impl Body for Walk {
 mod tests {
     use super::*;
 
-    fn whole(mut walk: Walk) -> Vec<u8> {
-        std::iter::from_fn(|| walk.next_piece()).flatten().collect()
+    fn whole(mut body: RingBody) -> Vec<u8> {
+        std::iter::from_fn(|| body.next_piece()).flatten().collect()
     }
 
     #[test]
-    fn a_body_is_as_long_as_it_should_be_and_its_own() {
+    fn bodies_have_requested_length_and_differ_by_object() {
         let payload = Payload::new(3);
         for length in [0, 1, FRAME_BYTES_MAX, RING_BYTES as u64 + 12_345] {
             assert_eq!(whole(payload.body(5, length)).len() as u64, length);
@@ -159,17 +148,17 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_back_is_compared_whatever_its_pieces() {
+    fn comparison_is_independent_of_frame_size() {
         let payload = Payload::new(3);
         let length = RING_BYTES as u64 + 777;
         let sent = whole(payload.body(9, length));
         for step in [1000, 65_537, 1 << 20, usize::MAX] {
-            let mut walk = payload.body(9, length);
+            let mut body = payload.body(9, length);
             for piece in sent.chunks(step.min(sent.len())) {
-                walk.compare(piece).unwrap();
+                body.compare(piece).unwrap();
             }
-            assert_eq!(walk.left(), 0);
-            assert_eq!(walk.compare(b"x"), Err(Mismatch::Length));
+            assert_eq!(body.left(), 0);
+            assert_eq!(body.compare(b"x"), Err(Mismatch::Length));
         }
         let mut wrong = sent.clone();
         wrong[5_000] ^= 1;

@@ -1,4 +1,4 @@
-//! What a run is asked to do. Checked whole before the first request: a run that makes no sense says so and costs nothing.
+//! The parameters of a run, validated before the first request.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,38 +6,30 @@ use std::time::Duration;
 use cairn_core::units::{GIB, MIB, PARTS_MAX, PUT_BYTES_MAX};
 use serde::Serialize;
 
-use crate::quantity::show_size;
+use crate::quantity::format_size;
 
-/// The most connections of one run. Beyond it the ports of one machine become the measure.
+/// Above this, the client's ephemeral ports become the bottleneck.
 pub const CONCURRENCY_MAX: usize = 4096;
 
-/// S3 takes no smaller part, but for the last one of an upload.
+/// The S3 minimum for every part except the last.
 pub const PART_BYTES_MIN: u64 = 5 * MIB;
 
-/// The most objects of one run: their names are eight digits long.
+/// Object names have eight digits.
 pub const OBJECTS_MAX: u64 = 99_999_999;
 
-/// What is put beforehand when nobody says how many: at most so many objects, and at most so many bytes.
+/// Default limits on the number and total size of the initial objects.
 const PREPARED_OBJECTS: u64 = 2500;
 const PREPARED_BYTES: u64 = GIB;
 
-/// What is asked of the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Workload {
-    /// New objects, each under a name of its own.
     Put,
-    /// Objects that were put beforehand, in no order.
     Get,
-    /// GET, HEAD, PUT and DELETE beside one another.
     Mixed,
-    /// HEAD of objects that were put beforehand.
     Stat,
-    /// Pages of up to 1,000 keys, from the first to the last and again.
     List,
-    /// Objects that were put beforehand, each once. Ends when none is left.
     Delete,
-    /// Uploads in parts: begun, each part put, completed.
     Multipart,
 }
 
@@ -56,27 +48,22 @@ impl fmt::Display for Workload {
 }
 
 impl Workload {
-    /// Whether objects are put before it begins.
+    /// Whether objects must be uploaded before the measurement.
     pub fn needs_objects(self) -> bool {
         !matches!(self, Self::Put | Self::Multipart)
     }
 
-    /// Whether it reads bodies.
     fn reads(self) -> bool {
         matches!(self, Self::Get | Self::Mixed)
     }
 }
 
-/// How a mixed load is mixed: shares, of their sum.
+/// The relative weights of the operations in a mixed workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mix {
-    /// GETs.
     pub get: u32,
-    /// HEADs.
     pub stat: u32,
-    /// PUTs.
     pub put: u32,
-    /// DELETEs.
     pub delete: u32,
 }
 
@@ -87,7 +74,6 @@ impl Default for Mix {
 }
 
 impl Mix {
-    /// What the shares are of.
     pub fn sum(self) -> u64 {
         [self.get, self.stat, self.put, self.delete].into_iter().map(u64::from).sum()
     }
@@ -98,110 +84,64 @@ impl std::str::FromStr for Mix {
 
     /// `45/30/15/10`: GET, HEAD, PUT, DELETE.
     fn from_str(text: &str) -> Result<Self, String> {
-        let shares: Result<Vec<u32>, _> = text.split('/').map(str::parse).collect();
-        match shares.as_deref() {
+        let weights: Result<Vec<u32>, _> = text.split('/').map(str::parse).collect();
+        match weights.as_deref() {
             Ok([get, stat, put, delete]) => Ok(Self { get: *get, stat: *stat, put: *put, delete: *delete }),
-            _ => Err("not four shares (GET/HEAD/PUT/DELETE) such as 45/30/15/10".to_owned()),
+            _ => Err("expected four weights (GET/HEAD/PUT/DELETE) such as 45/30/15/10".to_owned()),
         }
     }
 }
 
-/// What a run does. Fields are as they were asked for; [`Plan::check`] says whether they go together.
+/// The options of `cairn bench`, which documents them. [`Plan::check`] validates them.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// What is asked of the server.
     pub workload: Workload,
-    /// How many bytes an object has.
     pub size: u64,
-    /// How many requests are under way at once, each on a connection of its own.
     pub concurrency: usize,
-    /// For how long.
     pub duration: Duration,
-    /// How many objects: as many are put beforehand, or, where the load itself puts them, at most as many.
     pub objects: Option<u64>,
-    /// How many bytes each part of an upload has, but for the last one.
     pub part_size: Option<u64>,
-    /// How a mixed load is mixed.
     pub mix: Option<Mix>,
-    /// Every body that is read is compared with what was put.
     pub verify: bool,
-    /// Bodies are signed, so that the server hashes them for that as well.
     pub sign_body: bool,
-    /// The bucket; one with a name of the run's own where none is given.
     pub bucket: Option<String>,
-    /// Leaves what was made where it is.
     pub keep: bool,
-    /// After how long an operation counts as failed.
     pub timeout: Duration,
-    /// The region that signatures name.
     pub region: String,
 }
 
-/// Why a plan makes no sense.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
-    /// No connections, or more than one machine can have.
     #[error("--concurrency must be 1 to {CONCURRENCY_MAX}, not {0}")]
     Concurrency(usize),
-    /// A run without time.
     #[error("--duration must be at least 100 ms")]
     Duration,
-    /// Operations that may take no time.
     #[error("--timeout must be at least 100 ms")]
     Timeout,
-    /// One PUT cannot be that long.
-    #[error("--size {} is more than S3 takes in one PUT ({}): use multipart", show_size(*.0), show_size(PUT_BYTES_MAX))]
+    #[error("--size {} exceeds the S3 limit for one PUT ({}): use multipart", format_size(*.0), format_size(PUT_BYTES_MAX))]
     TooLarge(u64),
-    /// Nothing to put, or more than names are made for.
     #[error("--objects must be 1 to {OBJECTS_MAX}, not {0}")]
     Objects(u64),
-    /// Some workers would have nothing to do.
-    #[error(
-        "--objects {objects} is less than --concurrency {concurrency}: some of the connections would have no object"
-    )]
-    FewObjects {
-        /// As asked for.
-        objects: u64,
-        /// As asked for.
-        concurrency: usize,
-    },
-    /// A flag that this load has no use for.
-    #[error("{flag} means nothing to {workload}")]
-    Foreign {
-        /// Which flag.
-        flag: &'static str,
-        /// Which load.
-        workload: Workload,
-    },
-    /// A part that S3 does not take.
-    #[error("--part-size must be {} to {}, not {}", show_size(PART_BYTES_MIN), show_size(PUT_BYTES_MAX), show_size(*.0))]
+    #[error("--objects {objects} is less than --concurrency {concurrency}: each connection needs an object")]
+    FewObjects { objects: u64, concurrency: usize },
+    #[error("{flag} does not apply to the {workload} workload")]
+    Inapplicable { flag: &'static str, workload: Workload },
+    #[error("--part-size must be {} to {}, not {}", format_size(PART_BYTES_MIN), format_size(PUT_BYTES_MAX), format_size(*.0))]
     PartSize(u64),
-    /// An upload of nothing, or of more parts than an upload has.
-    #[error("--size {} in parts of {} makes {parts} parts: an upload has 1 to {PARTS_MAX}", show_size(*.size), show_size(*.part_size))]
-    Parts {
-        /// As asked for.
-        size: u64,
-        /// As asked for.
-        part_size: u64,
-        /// What that makes.
-        parts: u64,
-    },
-    /// A name that no bucket can have.
-    #[error("--bucket {0} is not a name that a bucket can have (3 to 63 of a-z, 0-9, - and .)")]
+    #[error("--size {} in parts of {} makes {parts} parts: an upload has 1 to {PARTS_MAX}", format_size(*.size), format_size(*.part_size))]
+    Parts { size: u64, part_size: u64, parts: u64 },
+    #[error("--bucket {0} is not a valid bucket name (3 to 63 characters from a-z, 0-9, - and .)")]
     Bucket(String),
-    /// A mix of nothing.
-    #[error("--mix has no share above zero")]
+    #[error("--mix needs at least one weight above zero")]
     EmptyMix,
-    /// Only deletes, which soon have nothing to delete.
-    #[error("--mix deletes more than it puts, so that soon nothing would be left; put at least as much")]
+    #[error("--mix would run out of objects: the PUT weight must be at least the DELETE weight")]
     ShrinkingMix,
 }
 
 impl Plan {
-    /// Says whether the parts of the plan go together.
     pub fn check(&self) -> Result<(), PlanError> {
         let workload = self.workload;
-        let foreign = |flag| Err(PlanError::Foreign { flag, workload });
+        let inapplicable = |flag| Err(PlanError::Inapplicable { flag, workload });
         if !(1..=CONCURRENCY_MAX).contains(&self.concurrency) {
             return Err(PlanError::Concurrency(self.concurrency));
         }
@@ -226,17 +166,17 @@ impl Plan {
             return Err(PlanError::Bucket(bucket.clone()));
         }
         if self.verify && !workload.reads() {
-            return foreign("--verify");
+            return inapplicable("--verify");
         }
         match (self.mix, workload) {
             (Some(mix), Workload::Mixed) if mix.sum() == 0 => return Err(PlanError::EmptyMix),
             (Some(mix), Workload::Mixed) if mix.delete > mix.put => return Err(PlanError::ShrinkingMix),
             (None, _) | (Some(_), Workload::Mixed) => {}
-            (Some(_), _) => return foreign("--mix"),
+            (Some(_), _) => return inapplicable("--mix"),
         }
         if workload != Workload::Multipart {
             return match (self.part_size, self.size) {
-                (Some(_), _) => foreign("--part-size"),
+                (Some(_), _) => inapplicable("--part-size"),
                 (None, size) if size > PUT_BYTES_MAX => Err(PlanError::TooLarge(size)),
                 (None, _) => Ok(()),
             };
@@ -252,7 +192,7 @@ impl Plan {
         Ok(())
     }
 
-    /// How many objects are put beforehand.
+    /// The number of objects to upload before the measurement.
     pub fn prepared(&self) -> u64 {
         if !self.workload.needs_objects() {
             return 0;
@@ -261,12 +201,10 @@ impl Plan {
         self.objects.unwrap_or(fitting.max(self.concurrency as u64))
     }
 
-    /// How many bytes a part has.
     pub fn part_size(&self) -> u64 {
         self.part_size.unwrap_or(PART_BYTES_MIN)
     }
 
-    /// How the load is mixed.
     pub fn mix(&self) -> Mix {
         self.mix.unwrap_or_default()
     }
@@ -276,7 +214,6 @@ impl Plan {
 pub(crate) mod tests {
     use super::*;
 
-    /// What the command line makes of no flags at all.
     pub(crate) fn plan(workload: Workload) -> Plan {
         Plan {
             workload,
@@ -296,7 +233,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn silly_plans_are_refused_with_a_reason() {
+    fn invalid_plans_are_rejected() {
         use Workload::{Get, Mixed, Multipart, Put, Stat};
         type Change = fn(&mut Plan);
         let cases: [(Workload, Change, PlanError); 16] = [
@@ -308,9 +245,9 @@ pub(crate) mod tests {
             (Get, |plan| plan.objects = Some(0), PlanError::Objects(0)),
             (Mixed, |plan| plan.objects = Some(3), PlanError::FewObjects { objects: 3, concurrency: 20 }),
             (Put, |plan| plan.bucket = Some("A/b".into()), PlanError::Bucket("A/b".into())),
-            (Put, |plan| plan.verify = true, PlanError::Foreign { flag: "--verify", workload: Put }),
-            (Stat, |plan| plan.mix = Some(Mix::default()), PlanError::Foreign { flag: "--mix", workload: Stat }),
-            (Get, |plan| plan.part_size = Some(1), PlanError::Foreign { flag: "--part-size", workload: Get }),
+            (Put, |plan| plan.verify = true, PlanError::Inapplicable { flag: "--verify", workload: Put }),
+            (Stat, |plan| plan.mix = Some(Mix::default()), PlanError::Inapplicable { flag: "--mix", workload: Stat }),
+            (Get, |plan| plan.part_size = Some(1), PlanError::Inapplicable { flag: "--part-size", workload: Get }),
             (Mixed, |plan| plan.mix = Some(Mix { get: 0, stat: 0, put: 0, delete: 0 }), PlanError::EmptyMix),
             (Mixed, |plan| plan.mix = Some(Mix { get: 0, stat: 0, put: 1, delete: 2 }), PlanError::ShrinkingMix),
             (Multipart, |plan| plan.part_size = Some(MIB), PlanError::PartSize(MIB)),
@@ -322,28 +259,28 @@ pub(crate) mod tests {
             ),
         ];
         for (workload, change, error) in cases {
-            let mut asked = plan(workload);
-            assert_eq!(asked.check(), Ok(()), "{workload} without flags");
-            change(&mut asked);
-            assert_eq!(asked.check().unwrap_err(), error);
+            let mut subject = plan(workload);
+            assert_eq!(subject.check(), Ok(()), "{workload} without flags");
+            change(&mut subject);
+            assert_eq!(subject.check().unwrap_err(), error);
         }
     }
 
     #[test]
-    fn what_is_put_beforehand_is_bounded_in_number_and_in_bytes() {
-        let mut asked = plan(Workload::Get);
-        assert_eq!(asked.prepared(), 102);
-        asked.size = 4096;
-        assert_eq!(asked.prepared(), 2500);
-        asked.size = 5 * GIB;
-        assert_eq!(asked.prepared(), 20, "one for each connection");
-        asked.objects = Some(7);
-        assert_eq!(asked.prepared(), 7);
+    fn initial_objects_are_bounded_in_count_and_size() {
+        let mut subject = plan(Workload::Get);
+        assert_eq!(subject.prepared(), 102);
+        subject.size = 4096;
+        assert_eq!(subject.prepared(), 2500);
+        subject.size = 5 * GIB;
+        assert_eq!(subject.prepared(), 20, "one for each connection");
+        subject.objects = Some(7);
+        assert_eq!(subject.prepared(), 7);
         assert_eq!(plan(Workload::Put).prepared(), 0);
     }
 
     #[test]
-    fn a_mix_is_four_shares() {
+    fn mix_requires_four_weights() {
         assert_eq!("45/30/15/10".parse(), Ok(Mix::default()));
         assert_eq!(Mix::default().sum(), 100);
         for text in ["", "1/2/3", "1/2/3/4/5", "a/b/c/d", "-1/1/1/1"] {

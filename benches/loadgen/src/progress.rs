@@ -1,93 +1,69 @@
-//! What is shown while a run goes on: on standard error, so that the report can be read by programs.
+//! Progress output. It goes to standard error, so that programs can parse the report on standard output.
 
-use std::io::{IsTerminal, Write, stderr};
 use std::sync::PoisonError;
 use std::time::Duration;
 
 use cairn_core::clock::Elapsed;
 use cairn_core::units::MIB;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 use crate::worker::Shared;
 
-/// How often a line is shown to somebody who watches.
-const WATCHED: Duration = Duration::from_secs(1);
+const TERMINAL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often one is written where nobody may be watching.
-const UNWATCHED: Duration = Duration::from_secs(10);
+/// The interval between lines when standard error is not a terminal.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Where progress is shown, if anywhere.
+/// Whether progress is printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
-    /// Nowhere.
     Silent,
-    /// On standard error: one line that changes on a terminal, one from time to time elsewhere.
     Shown,
 }
 
 impl Progress {
-    /// Says one thing.
-    pub fn say(self, text: &str) {
+    pub(crate) fn print(self, text: &str) {
         if self == Self::Shown {
-            show(text, true);
+            eprintln!("{text}");
         }
     }
 
-    /// Says how many of the objects are there that must be there beforehand.
-    pub fn prepared(self, count: u64, of: u64) {
-        // Once for each hundredth is enough for a person, and costs the run nothing.
-        let step = (of / 100).max(1);
-        if self == Self::Shown && stderr().is_terminal() && (count.is_multiple_of(step) || count == of) {
-            show(&format!("putting {of} objects beforehand: {count}"), count == of);
-        }
+    /// A progress bar that is drawn only on a terminal, and erased when dropped.
+    pub(crate) fn bar(self, length: u64, template: &str) -> ProgressBar {
+        let bar = if self == Self::Shown { ProgressBar::new(length) } else { ProgressBar::hidden() };
+        let style = ProgressStyle::with_template(template).expect("the template is valid");
+        bar.with_style(style).with_finish(ProgressFinish::AndClear)
     }
 
-    /// Shows how the load goes, until it is dropped.
-    pub async fn follow(self, shared: &Shared, began: Elapsed) {
-        if self == Self::Silent {
-            return std::future::pending().await;
-        }
-        let every = if stderr().is_terminal() { WATCHED } else { UNWATCHED };
-        let mut tick = tokio::time::interval_at(tokio::time::Instant::now() + every, every);
-        let (mut before, mut at) = ((0, 0, 0), began);
+    /// Reports the current rates periodically. Never returns.
+    pub(crate) async fn report_rates(self, shared: &Shared, start: Elapsed) {
+        let bar = self.bar(0, "{wide_msg}");
+        let interval = if bar.is_hidden() { LOG_INTERVAL } else { TERMINAL_INTERVAL };
+        let mut tick = tokio::time::interval_at(tokio::time::Instant::now() + interval, interval);
+        let (mut previous, mut previous_time) = ((0, 0, 0), start);
         loop {
             tick.tick().await;
             let now = shared.clock.elapsed();
-            let (so_far, errors) = {
-                let tally = shared.tally.lock().unwrap_or_else(PoisonError::into_inner);
-                (tally.so_far(), tally.errors)
+            let (current, errors) = {
+                let stats = shared.stats.lock().unwrap_or_else(PoisonError::into_inner);
+                (stats.running_totals(), stats.errors)
             };
-            let seconds = now.since(at).as_secs_f64().max(f64::MIN_POSITIVE);
-            let rate = |now: u64, before: u64| (now - before) as f64 / seconds;
+            let seconds = now.since(previous_time).as_secs_f64().max(f64::MIN_POSITIVE);
+            let rate = |current: u64, previous: u64| (current - previous) as f64 / seconds;
             let line = format!(
                 "{:.0} of {:.0} s: {:.0} operations/s, {:.0} objects/s, {:.1} MiB/s, {errors} errors",
-                now.since(began).as_secs_f64(),
+                now.since(start).as_secs_f64(),
                 shared.plan.duration.as_secs_f64(),
-                rate(so_far.0, before.0),
-                rate(so_far.1, before.1),
-                rate(so_far.2, before.2) / MIB as f64,
+                rate(current.0, previous.0),
+                rate(current.1, previous.1),
+                rate(current.2, previous.2) / MIB as f64,
             );
-            show(&line, false);
-            (before, at) = (so_far, now);
+            if bar.is_hidden() {
+                self.print(&line)
+            } else {
+                bar.set_message(line)
+            }
+            (previous, previous_time) = (current, now);
         }
-    }
-}
-
-/// Shows a line. On a terminal it replaces the one before, unless that one was meant to stay.
-fn show(line: &str, stays: bool) {
-    let mut out = stderr().lock();
-    let shown = match (out.is_terminal(), stays) {
-        (true, true) => writeln!(out, "\r\x1b[K{line}"),
-        (true, false) => write!(out, "\r\x1b[K{line}").and_then(|()| out.flush()),
-        (false, _) => writeln!(out, "{line}"),
-    };
-    // A run is not worth less because nobody can be told how it goes.
-    drop(shown);
-}
-
-/// Leaves the line that changes, so that what is printed next stands on one of its own.
-pub fn leave_line() {
-    let mut out = stderr().lock();
-    if out.is_terminal() {
-        drop(write!(out, "\r\x1b[K").and_then(|()| out.flush()));
     }
 }

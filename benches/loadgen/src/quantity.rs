@@ -1,58 +1,39 @@
-//! Sizes and times as people type them: `10MiB`, `4k`, `90s`, `2m`.
+//! Parses and formats sizes and durations such as `10MiB`, `4k`, `90s` and `2m`.
 
 use std::time::Duration;
 
-use cairn_core::units::{GIB, KIB, MIB, TIB};
+use bytesize::ByteSize;
 
-/// Units of size. Those with a bare letter mean powers of two, as everywhere among those who measure disks with `dd`.
-const SIZES: [(&str, u64); 15] = [
-    ("", 1),
-    ("b", 1),
-    ("k", KIB),
-    ("kib", KIB),
-    ("kb", 1000),
-    ("m", MIB),
-    ("mib", MIB),
-    ("mb", 1_000_000),
-    ("g", GIB),
-    ("gib", GIB),
-    ("gb", 1_000_000_000),
-    ("t", TIB),
-    ("tib", TIB),
-    ("tb", 1_000_000_000_000),
-    ("bytes", 1),
-];
-
-/// Units of time, in milliseconds.
-const TIMES: [(&str, u64); 5] = [("ms", 1), ("s", 1000), ("", 1000), ("m", 60_000), ("h", 3_600_000)];
-
-/// A number of bytes.
+/// Parses a whole number with an optional unit. As in `dd`, a single-letter unit is a power of two.
 pub fn parse_size(text: &str) -> Result<u64, String> {
-    parse(text, &SIZES).ok_or_else(|| "not a size such as 4KiB, 10MiB or 1048576".to_owned())
+    let parse = || {
+        let text = text.trim();
+        let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+        let unit = match unit.trim().to_ascii_lowercase().as_str() {
+            "" | "bytes" => "b".to_owned(),
+            letter @ ("k" | "m" | "g" | "t") => format!("{letter}ib"),
+            unit if unit.starts_with(char::is_alphabetic) => unit.to_owned(),
+            _ => return None,
+        };
+        // `ByteSize` multiplies in floating point and saturates, so it is only used to look up the unit.
+        let ByteSize(factor) = format!("1{unit}").parse().ok()?;
+        number.parse::<u64>().ok()?.checked_mul(factor)
+    };
+    parse().ok_or_else(|| "expected a size such as 4KiB, 10MiB or 1048576".to_owned())
 }
 
-/// A time.
-pub fn parse_time(text: &str) -> Result<Duration, String> {
-    let millis = parse(text, &TIMES).ok_or_else(|| "not a time such as 500ms, 30s or 5m".to_owned())?;
-    Ok(Duration::from_millis(millis))
-}
-
-fn parse(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let text = text.trim();
-    let (number, unit) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len()));
-    let unit = unit.trim().to_ascii_lowercase();
-    let (_, factor) = units.iter().find(|(name, _)| *name == unit)?;
-    number.parse::<u64>().ok()?.checked_mul(*factor)
-}
-
-/// A size for people, in the largest unit that leaves at least one whole of it.
-pub fn show_size(bytes: u64) -> String {
-    let units = [(TIB, "TiB"), (GIB, "GiB"), (MIB, "MiB"), (KIB, "KiB")];
-    match units.into_iter().find(|(unit, _)| bytes >= *unit) {
-        Some((unit, name)) if bytes.is_multiple_of(unit) => format!("{} {name}", bytes / unit),
-        Some((unit, name)) => format!("{:.1} {name}", bytes as f64 / unit as f64),
-        None => format!("{bytes} B"),
+/// Parses a duration, ignoring case. A number without a unit is in seconds.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    let mut text = text.trim().to_ascii_lowercase();
+    if text.bytes().all(|byte| byte.is_ascii_digit()) {
+        text.push('s');
     }
+    humantime::parse_duration(&text).map_err(|_| "expected a duration such as 500ms, 30s or 5m".to_owned())
+}
+
+/// Formats a size in binary units, without a trailing `.0`.
+pub fn format_size(bytes: u64) -> String {
+    ByteSize(bytes).display().iec().to_string().replace(".0 ", " ")
 }
 
 #[cfg(test)]
@@ -60,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_and_times_are_read_as_they_are_meant() {
+    fn parses_sizes_and_durations() {
         for (text, bytes) in [
             ("0", 0),
             ("4096", 4096),
@@ -75,17 +56,17 @@ mod tests {
         for text in ["", "MiB", "-1", "1.5MiB", "4XiB", "99999999999TiB"] {
             assert!(parse_size(text).is_err(), "{text}");
         }
-        assert_eq!(parse_time("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(parse_time("90"), Ok(Duration::from_secs(90)));
-        assert_eq!(parse_time("2m"), Ok(Duration::from_secs(120)));
-        assert!(parse_time("soon").is_err());
+        assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
+        assert_eq!(parse_duration("90"), Ok(Duration::from_secs(90)));
+        assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
+        assert!(parse_duration("soon").is_err());
     }
 
     #[test]
-    fn sizes_are_shown_in_whole_units_where_they_are_whole() {
-        assert_eq!(show_size(4096), "4 KiB");
-        assert_eq!(show_size(10 << 20), "10 MiB");
-        assert_eq!(show_size(1_500_000), "1.4 MiB");
-        assert_eq!(show_size(12), "12 B");
+    fn whole_sizes_have_no_fraction() {
+        assert_eq!(format_size(4096), "4 KiB");
+        assert_eq!(format_size(10 << 20), "10 MiB");
+        assert_eq!(format_size(1_500_000), "1.4 MiB");
+        assert_eq!(format_size(12), "12 B");
     }
 }

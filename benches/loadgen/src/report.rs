@@ -1,4 +1,4 @@
-//! What is said of a run: one JSON object for programs, a few lines for people.
+//! The result of a run, as JSON or text.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -8,77 +8,54 @@ use cairn_core::units::MIB;
 use serde::Serialize;
 
 use crate::plan::{Plan, Workload};
-use crate::quantity::show_size;
-use crate::tally::{Counts, Tally};
+use crate::quantity::format_size;
+use crate::stats::{Counts, Stats};
 
-/// Rates and latencies of what succeeded.
+/// Throughput and latency of successful operations.
 #[derive(Debug, Clone, Serialize)]
-pub struct Figures {
-    /// Operations that succeeded.
+pub struct Summary {
     pub operations: u64,
-    /// Objects that they put, read, asked about, named or deleted.
     pub objects: u64,
-    /// Bytes of objects that they moved.
     pub bytes: u64,
-    /// Operations by the seconds of the run.
     pub operations_per_second: f64,
-    /// Objects by the seconds of the run.
     pub objects_per_second: f64,
-    /// MiB by the seconds of the run.
     pub mib_per_second: f64,
-    /// Half of the operations took no longer.
     pub p50_ms: f64,
-    /// Nine tenths took no longer.
     pub p90_ms: f64,
-    /// All but one of a hundred took no longer.
     pub p99_ms: f64,
-    /// None took longer.
     pub max_ms: f64,
-    /// The mean.
     pub mean_ms: f64,
-    /// For half of them the head of the answer was there by then.
+    /// Time until the response headers arrived.
     pub first_byte_p50_ms: f64,
-    /// For all but one of a hundred.
     pub first_byte_p99_ms: f64,
 }
 
-/// All of a run.
 #[derive(Debug, Clone, Serialize)]
 pub struct Report {
-    /// What was asked of the server.
     pub workload: Workload,
-    /// The server.
     pub endpoint: String,
-    /// The size of an object.
     pub size_bytes: u64,
-    /// Requests under way at once.
     pub concurrency: usize,
-    /// How many objects were put beforehand.
+    /// Objects uploaded before the measurement.
     pub prepared_objects: u64,
-    /// From the first request to the last answer.
+    /// From the first request to the last response.
     pub seconds: f64,
-    /// All operations together.
     #[serde(flatten)]
-    pub total: Figures,
-    /// Operations that failed.
+    pub total: Summary,
     pub errors: u64,
-    /// How many of each code.
     pub errors_by_code: BTreeMap<String, u64>,
-    /// The first of them, in full.
     pub first_error: Option<String>,
-    /// Bodies that were compared with what was put.
+    /// Response bodies that were verified.
     pub verified: u64,
-    /// Whether the run was interrupted.
     pub interrupted: bool,
-    /// The same figures for each kind of operation.
-    pub by_operation: BTreeMap<&'static str, Figures>,
+    pub by_operation: BTreeMap<&'static str, Summary>,
 }
 
 fn rounded(value: f64) -> f64 {
     (value * 1000.0).round() / 1000.0
 }
 
-impl Figures {
+impl Summary {
     fn of(counts: &Counts, seconds: f64) -> Self {
         let Counts { latency, first_byte, bytes, objects, .. } = counts;
         let rate = |count: f64| rounded(count / seconds.max(f64::MIN_POSITIVE));
@@ -101,11 +78,10 @@ impl Figures {
 }
 
 impl Report {
-    /// Makes figures of counts.
-    pub fn of(plan: &Plan, endpoint: &str, tally: &Tally, took: Duration, interrupted: bool) -> Self {
-        let seconds = took.as_secs_f64();
-        let total = tally.total();
-        let kinds = tally.kinds.iter();
+    pub fn of(plan: &Plan, endpoint: &str, stats: &Stats, elapsed: Duration, interrupted: bool) -> Self {
+        let seconds = elapsed.as_secs_f64();
+        let total = stats.total();
+        let kinds = stats.kinds.iter();
         Self {
             workload: plan.workload,
             endpoint: endpoint.to_owned(),
@@ -113,57 +89,52 @@ impl Report {
             concurrency: plan.concurrency,
             prepared_objects: plan.prepared(),
             seconds: rounded(seconds),
-            total: Figures::of(&total, seconds),
-            errors: tally.errors,
-            errors_by_code: tally.errors_by_code.clone(),
-            first_error: tally.first_error.clone(),
+            total: Summary::of(&total, seconds),
+            errors: stats.errors,
+            errors_by_code: stats.errors_by_code.clone(),
+            first_error: stats.first_error.clone(),
             verified: total.verified,
             interrupted,
-            by_operation: kinds.map(|(kind, counts)| (kind.name(), Figures::of(counts, seconds))).collect(),
+            by_operation: kinds.map(|(kind, counts)| (kind.name(), Summary::of(counts, seconds))).collect(),
         }
     }
 
-    /// For people.
     pub fn text(&self) -> String {
         let mut text = format!(
-            "{} of {}, {} at once, {:.1} s{}\n",
+            "{} of {}, concurrency {}, {:.1} s{}\n",
             self.workload,
-            show_size(self.size_bytes),
+            format_size(self.size_bytes),
             self.concurrency,
             self.seconds,
             if self.interrupted { ", interrupted" } else { "" },
         );
-        let mut line = |name: &str, figures: &Figures| {
-            let Figures { objects_per_second, mib_per_second, p50_ms, p90_ms, p99_ms, max_ms, .. } = figures;
-            let first_byte = match figures.first_byte_p50_ms {
+        let mut line = |name: &str, summary: &Summary| {
+            let Summary { objects_per_second, mib_per_second, p50_ms, p90_ms, p99_ms, max_ms, .. } = summary;
+            let first_byte = match summary.first_byte_p50_ms {
                 0.0 => String::new(),
-                p50 => format!("; first byte p50 {p50:.2}, p99 {:.2}", figures.first_byte_p99_ms),
+                p50 => format!("; first byte p50 {p50:.2}, p99 {:.2}", summary.first_byte_p99_ms),
             };
             // Writing to a string cannot fail.
             let _ = writeln!(
                 text,
                 "  {name:<9} {:>9} ops  {objects_per_second:>10.1} objects/s  {mib_per_second:>8.1} MiB/s  \
                  ms: p50 {p50_ms:.2}, p90 {p90_ms:.2}, p99 {p99_ms:.2}, max {max_ms:.2}{first_byte}",
-                figures.operations,
+                summary.operations,
             );
         };
-        self.by_operation.iter().for_each(|(name, figures)| line(name, figures));
+        self.by_operation.iter().for_each(|(name, summary)| line(name, summary));
         if self.by_operation.len() != 1 {
             line("all", &self.total);
         }
         if self.verified > 0 {
-            let _ = writeln!(
-                text,
-                "  {} bodies compared with what was put, all equal but those among the errors",
-                self.verified
-            );
+            let _ = writeln!(text, "  {} bodies verified (mismatches are counted as errors)", self.verified);
         }
         let _ = writeln!(text, "  {} errors", self.errors);
         for (label, count) in &self.errors_by_code {
             let _ = writeln!(text, "    {count} of {label}");
         }
         if let Some(first) = &self.first_error {
-            let _ = writeln!(text, "    the first: {first}");
+            let _ = writeln!(text, "    first error: {first}");
         }
         text
     }
@@ -174,22 +145,22 @@ mod tests {
     use super::*;
     use crate::client::Failure;
     use crate::plan::tests::plan;
-    use crate::tally::{Done, Kind};
+    use crate::stats::{Kind, Sample};
 
     fn report() -> Report {
-        let mut tally = Tally::default();
+        let mut stats = Stats::default();
         let first_byte = Some(Duration::from_millis(3));
         for ms in 1..=100 {
-            let done = Done { first_byte, bytes: MIB, objects: 1, verified: true };
-            tally.succeeded(Kind::Get, Duration::from_millis(ms), done);
+            let done = Sample { first_byte, bytes: MIB, objects: 1, verified: true };
+            stats.succeeded(Kind::Get, Duration::from_millis(ms), done);
         }
-        tally.succeeded(Kind::Put, Duration::from_millis(1), Done { objects: 1, ..Done::default() });
-        tally.failed(Kind::Get, &Failure::TimedOut);
-        Report::of(&plan(Workload::Mixed), "http://x", &tally, Duration::from_secs(2), false)
+        stats.succeeded(Kind::Put, Duration::from_millis(1), Sample { objects: 1, ..Sample::default() });
+        stats.failed(Kind::Get, &Failure::TimedOut);
+        Report::of(&plan(Workload::Mixed), "http://x", &stats, Duration::from_secs(2), false)
     }
 
     #[test]
-    fn json_has_the_figures_at_its_top() {
+    fn json_has_totals_at_top_level() {
         let json = serde_json::to_value(report()).unwrap();
         assert_eq!(json["workload"], "mixed");
         assert_eq!(json["objects_per_second"], 50.5);
@@ -204,17 +175,17 @@ mod tests {
     }
 
     #[test]
-    fn people_see_what_failed() {
+    fn text_lists_errors() {
         let text = report().text();
         assert!(
-            text.contains("1 errors") && text.contains("1 of timeout") && text.contains("the first: get: timeout"),
+            text.contains("1 errors") && text.contains("1 of timeout") && text.contains("first error: get: timeout"),
             "{text}"
         );
     }
 
     #[test]
-    fn a_run_that_did_nothing_has_figures_of_nothing() {
-        let nothing = Report::of(&plan(Workload::Put), "http://x", &Tally::default(), Duration::ZERO, true);
+    fn empty_run_reports_zeros() {
+        let nothing = Report::of(&plan(Workload::Put), "http://x", &Stats::default(), Duration::ZERO, true);
         assert_eq!((nothing.total.objects_per_second, nothing.total.p99_ms), (0.0, 0.0));
     }
 }

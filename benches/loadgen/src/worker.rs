@@ -1,7 +1,7 @@
-//! One of the clients: asks, waits for the whole answer, counts it, and asks again.
+//! A closed-loop client: it sends a request, reads the whole response, records it and repeats.
 //!
-//! Objects are numbers. Each worker has its own: those that leave its number when they are divided by how many workers there
-//! are. So no two workers delete or overwrite one another's, and nobody needs a lock to know what is there.
+//! Objects are numbered. Worker `i` of `n` owns the numbers congruent to `i` modulo `n`, so workers never overwrite or
+//! delete each other's objects and need no lock.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -13,62 +13,53 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use tokio_util::sync::CancellationToken;
 
-use crate::client::{Ask, Failure, S3Client, innermost};
-use crate::draw::Draw;
+use crate::bucket::Bucket;
+use crate::client::{Failure, S3Client, S3Request, root_cause};
 use crate::payload::{Mismatch, Payload};
 use crate::plan::{Plan, Workload};
+use crate::rng::Rng;
 use crate::signature::UNSIGNED;
-use crate::stage::Stage;
-use crate::tally::{Done, Kind, Tally};
+use crate::stats::{Kind, Sample, Stats};
 use crate::xml;
 
-/// After so many failures in a row a worker gives up: the server is not going to recover within the run.
+/// A worker stops after this many consecutive failures.
 const FAILURES_MAX: u32 = 20;
 
-/// How long a worker waits after a failure, at first; twice as long after each further one. A server that refuses at once
-/// would otherwise be asked as fast as it can refuse, and the figures would be of that.
-const PAUSE: Duration = Duration::from_millis(20);
+/// The base of the exponential backoff after a failure. Without it, the report would measure how fast the server
+/// returns errors.
+const BACKOFF: Duration = Duration::from_millis(20);
 
-/// The longest of these pauses.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// How often an object is put before it counts as impossible to put, when the stage is set.
+/// Attempts to upload each initial object.
 const PREPARE_ATTEMPTS: u32 = 4;
 
-/// What all workers of a run share.
 #[derive(Debug)]
 pub struct Shared {
-    /// What they do.
     pub plan: Plan,
-    /// The bodies.
     pub payload: Payload,
-    /// Where objects are.
-    pub stage: Stage,
-    /// Time.
+    pub bucket: Bucket,
     pub clock: Arc<dyn Clock>,
-    /// What was counted so far.
-    pub tally: Mutex<Tally>,
+    pub stats: Mutex<Stats>,
     /// Ends the run early.
     pub stop: CancellationToken,
 }
 
-/// One client of the run.
 #[derive(Debug)]
 pub struct Worker {
     shared: Arc<Shared>,
     client: S3Client,
-    draw: Draw,
-    /// The worker's objects that are there, in no order. Only a mixed load keeps them.
+    rng: Rng,
+    /// The existing objects that this worker owns. Only the mixed workload tracks them.
     own: Vec<u64>,
-    /// Its next object that was never put.
+    /// The next unused object number.
     next: u64,
-    /// Its next object that was put beforehand and not deleted yet.
+    /// The next initial object to delete.
     oldest: u64,
-    /// Where its walk along a listing stands.
+    /// The listing's continuation token.
     after: Option<String>,
 }
 
-/// One operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     Put(u64),
@@ -93,7 +84,6 @@ impl Step {
 }
 
 impl Worker {
-    /// The worker of a number below the plan's concurrency.
     pub fn new(shared: Arc<Shared>, client: S3Client, number: u64, seed: u64) -> Self {
         let (step, prepared) = (shared.plan.concurrency as u64, shared.plan.prepared());
         let own = match shared.plan.workload {
@@ -101,11 +91,11 @@ impl Worker {
             _ => Vec::new(),
         };
         let next = number + (prepared.saturating_sub(number)).div_ceil(step) * step;
-        Self { shared, client, draw: Draw::new(seed), own, next, oldest: number, after: None }
+        Self { shared, client, rng: Rng::new(seed), own, next, oldest: number, after: None }
     }
 
-    /// Puts the worker's share of the objects that must be there beforehand, and tells of each.
-    pub async fn prepare(&mut self, put: impl Fn()) -> Result<(), Failure> {
+    /// Uploads this worker's share of the initial objects, calling `on_upload` after each.
+    pub async fn prepare(&mut self, on_upload: impl Fn()) -> Result<(), Failure> {
         let (mut object, step) = (self.oldest, self.shared.plan.concurrency as u64);
         while object < self.shared.plan.prepared() {
             let mut failures = 0;
@@ -114,9 +104,9 @@ impl Worker {
                 if failures == PREPARE_ATTEMPTS {
                     return Err(failure);
                 }
-                self.pause(failures).await;
+                self.backoff(failures).await;
             }
-            put();
+            on_upload();
             object += step;
             if self.shared.stop.is_cancelled() {
                 break;
@@ -125,44 +115,43 @@ impl Worker {
         Ok(())
     }
 
-    /// Works until that moment, or until there is nothing left to do.
+    /// Runs until the deadline, or until no work is left.
     pub async fn run(mut self, until: Elapsed) {
         let shared = Arc::clone(&self.shared);
         let mut failures = 0;
         while shared.clock.elapsed() < until && !shared.stop.is_cancelled() {
             let Some(step) = self.next_step() else { return };
-            let began = shared.clock.elapsed();
+            let start = shared.clock.elapsed();
             let outcome = self.timed(step).await;
-            let took = shared.clock.elapsed().since(began);
-            let count = |change: &dyn Fn(&mut Tally)| {
-                change(&mut shared.tally.lock().unwrap_or_else(PoisonError::into_inner));
+            let elapsed = shared.clock.elapsed().since(start);
+            let count = |change: &dyn Fn(&mut Stats)| {
+                change(&mut shared.stats.lock().unwrap_or_else(PoisonError::into_inner));
             };
             match outcome {
                 Ok(done) => {
                     failures = 0;
-                    count(&|tally| tally.succeeded(step.kind(), took, done));
+                    count(&|stats| stats.succeeded(step.kind(), elapsed, done));
                 }
                 Err(failure) => {
                     failures += 1;
-                    count(&|tally| tally.failed(step.kind(), &failure));
+                    count(&|stats| stats.failed(step.kind(), &failure));
                     if failures == FAILURES_MAX {
                         return;
                     }
-                    self.pause(failures).await;
+                    self.backoff(failures).await;
                 }
             }
         }
     }
 
-    async fn pause(&self, failures: u32) {
-        let pause = PAUSE.saturating_mul(1 << failures.min(16)).min(PAUSE_MAX);
+    async fn backoff(&self, failures: u32) {
+        let backoff = BACKOFF.saturating_mul(1 << failures.min(16)).min(BACKOFF_MAX);
         tokio::select! {
             () = self.shared.stop.cancelled() => {}
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(backoff) => {}
         }
     }
 
-    /// What comes next; none when the load is done.
     fn next_step(&mut self) -> Option<Step> {
         let (plan, prepared) = (&self.shared.plan, self.shared.plan.prepared());
         let step = plan.concurrency as u64;
@@ -173,13 +162,13 @@ impl Worker {
         };
         match plan.workload {
             Workload::Put => {
-                Some(fresh()).filter(|object| plan.objects.is_none_or(|most| *object < most)).map(Step::Put)
+                Some(fresh()).filter(|object| plan.objects.is_none_or(|limit| *object < limit)).map(Step::Put)
             }
             Workload::Multipart => {
-                Some(fresh()).filter(|object| plan.objects.is_none_or(|most| *object < most)).map(Step::Multipart)
+                Some(fresh()).filter(|object| plan.objects.is_none_or(|limit| *object < limit)).map(Step::Multipart)
             }
-            Workload::Get => Some(Step::Get(self.draw.below(prepared))),
-            Workload::Stat => Some(Step::Stat(self.draw.below(prepared))),
+            Workload::Get => Some(Step::Get(self.rng.below(prepared))),
+            Workload::Stat => Some(Step::Stat(self.rng.below(prepared))),
             Workload::List => Some(Step::List),
             Workload::Delete => {
                 let object = self.oldest;
@@ -188,83 +177,83 @@ impl Worker {
             }
             Workload::Mixed => {
                 let mix = plan.mix();
-                let drawn = self.draw.below(mix.sum());
+                let drawn = self.rng.below(mix.sum());
                 let (get, stat) = (u64::from(mix.get), u64::from(mix.get) + u64::from(mix.stat));
                 let put = stat + u64::from(mix.put);
                 if self.own.is_empty() || (stat..put).contains(&drawn) {
                     return Some(Step::Put(fresh()));
                 }
-                let at = self.draw.below(self.own.len() as u64) as usize;
+                let at = self.rng.below(self.own.len() as u64) as usize;
                 Some(match drawn {
                     drawn if drawn < get => Step::Get(self.own[at]),
                     drawn if drawn < stat => Step::Stat(self.own[at]),
-                    // Whatever comes of it, nobody relies on the object any more.
+                    // Forget the object even if the request fails, since it may have been deleted.
                     _ => Step::Delete(self.own.swap_remove(at)),
                 })
             }
         }
     }
 
-    async fn timed(&mut self, step: Step) -> Result<Done, Failure> {
+    async fn timed(&mut self, step: Step) -> Result<Sample, Failure> {
         let limit = self.shared.plan.timeout;
         tokio::time::timeout(limit, self.perform(step)).await.unwrap_or(Err(Failure::TimedOut))
     }
 
-    async fn perform(&mut self, step: Step) -> Result<Done, Failure> {
+    async fn perform(&mut self, step: Step) -> Result<Sample, Failure> {
         match step {
             Step::Put(object) => {
                 let size = self.shared.plan.size;
-                let path = self.shared.stage.path(object);
+                let path = self.shared.bucket.path(object);
                 self.put(&path, "", object, size).await?;
                 if self.shared.plan.workload == Workload::Mixed && object >= self.shared.plan.prepared() {
                     self.own.push(object);
                 }
-                Ok(Done { bytes: size, objects: 1, ..Done::default() })
+                Ok(Sample { bytes: size, objects: 1, ..Sample::default() })
             }
             Step::Get(object) => self.get(object).await,
             Step::Stat(object) => {
-                let path = self.shared.stage.path(object);
-                let head = self.client.send(Ask::of(Method::HEAD, &path, "")).await?;
+                let path = self.shared.bucket.path(object);
+                let head = self.client.send(S3Request::new(Method::HEAD, &path, "")).await?;
                 let length = head.headers().get(http::header::CONTENT_LENGTH).and_then(|value| value.to_str().ok());
                 if length.and_then(|length| length.parse().ok()) != Some(self.shared.plan.size) {
                     return Err(Mismatch::Length.into());
                 }
-                Ok(Done { objects: 1, ..Done::default() })
+                Ok(Sample { objects: 1, ..Sample::default() })
             }
             Step::Delete(object) => {
-                let path = self.shared.stage.path(object);
-                self.client.ask(Ask::of(Method::DELETE, &path, "")).await?;
-                Ok(Done { objects: 1, ..Done::default() })
+                let path = self.shared.bucket.path(object);
+                self.client.send_buffered(S3Request::new(Method::DELETE, &path, "")).await?;
+                Ok(Sample { objects: 1, ..Sample::default() })
             }
             Step::List => {
-                let page = self.shared.stage.list(&mut self.client, self.after.take().as_deref()).await?;
+                let page = self.shared.bucket.list(&mut self.client, self.after.take().as_deref()).await?;
                 self.after = page.next;
-                Ok(Done { objects: page.keys.len() as u64, ..Done::default() })
+                Ok(Sample { objects: page.keys.len() as u64, ..Sample::default() })
             }
             Step::Multipart(object) => self.multipart(object).await,
         }
     }
 
-    /// Puts so many bytes; the ETag of the answer.
+    /// Uploads `length` bytes and returns the ETag.
     async fn put(&mut self, path: &str, query: &str, object: u64, length: u64) -> Result<Option<String>, Failure> {
         let payload = &self.shared.payload;
         let signed = self.shared.plan.sign_body.then(|| payload.sha256(object, length));
         let body = payload.body(object, length);
         let sha256 = signed.as_deref().unwrap_or(UNSIGNED);
-        let answer = self.client.send(Ask { body, sha256, ..Ask::of(Method::PUT, path, query) }).await?;
-        let etag = answer.headers().get(http::header::ETAG).and_then(|value| value.to_str().ok()).map(str::to_owned);
-        drain(answer.into_body(), |_| Ok(())).await?;
+        let response = self.client.send(S3Request { body, sha256, ..S3Request::new(Method::PUT, path, query) }).await?;
+        let etag = response.headers().get(http::header::ETAG).and_then(|value| value.to_str().ok()).map(str::to_owned);
+        drain(response.into_body(), |_| Ok(())).await?;
         Ok(etag)
     }
 
-    async fn get(&mut self, object: u64) -> Result<Done, Failure> {
+    async fn get(&mut self, object: u64) -> Result<Sample, Failure> {
         let shared = Arc::clone(&self.shared);
         let (size, verified) = (shared.plan.size, shared.plan.verify);
-        let began = shared.clock.elapsed();
-        let answer = self.client.send(Ask::of(Method::GET, &shared.stage.path(object), "")).await?;
-        let first_byte = Some(shared.clock.elapsed().since(began));
+        let start = shared.clock.elapsed();
+        let response = self.client.send(S3Request::new(Method::GET, &shared.bucket.path(object), "")).await?;
+        let first_byte = Some(shared.clock.elapsed().since(start));
         let (mut received, mut expected) = (0, shared.payload.body(object, size));
-        drain(answer.into_body(), |bytes| {
+        drain(response.into_body(), |bytes| {
             received += bytes.len() as u64;
             if verified { expected.compare(bytes) } else { Ok(()) }
         })
@@ -272,50 +261,49 @@ impl Worker {
         if received != size {
             return Err(Mismatch::Length.into());
         }
-        Ok(Done { first_byte, bytes: size, objects: 1, verified })
+        Ok(Sample { first_byte, bytes: size, objects: 1, verified })
     }
 
-    async fn multipart(&mut self, object: u64) -> Result<Done, Failure> {
-        let path = self.shared.stage.path(object);
-        let begun = self.client.ask(Ask::of(Method::POST, &path, "uploads=")).await?;
-        let upload = xml::text(&begun, "UploadId").ok_or(Failure::Answer("an upload without an id"))?;
+    async fn multipart(&mut self, object: u64) -> Result<Sample, Failure> {
+        let path = self.shared.bucket.path(object);
+        let created = self.client.send_buffered(S3Request::new(Method::POST, &path, "uploads=")).await?;
+        let upload = xml::text(&created, "UploadId").ok_or(Failure::MalformedResponse("missing UploadId"))?;
         let upload = crate::client::encode(&upload);
         let done = self.parts(&path, &upload, object).await;
         if done.is_err() {
-            // Parts that nobody completes cost space until somebody says so. That the upload failed is the news; whether
-            // this did too is not.
-            drop(self.client.ask(Ask::of(Method::DELETE, &path, &format!("uploadId={upload}"))).await);
+            // Abort the upload to free its parts. Only the original error is reported.
+            drop(self.client.send_buffered(S3Request::new(Method::DELETE, &path, &format!("uploadId={upload}"))).await);
         }
         done
     }
 
-    async fn parts(&mut self, path: &str, upload: &str, object: u64) -> Result<Done, Failure> {
+    async fn parts(&mut self, path: &str, upload: &str, object: u64) -> Result<Sample, Failure> {
         let (size, part_size) = (self.shared.plan.size, self.shared.plan.part_size());
         let mut completion = String::from("<CompleteMultipartUpload>");
         for (number, start) in (1u64..).zip((0..size).step_by(part_size as usize)) {
             let length = part_size.min(size - start);
             let query = format!("partNumber={number}&uploadId={upload}");
             let etag = self.put(path, &query, object + number, length).await?;
-            let etag = etag.ok_or(Failure::Answer("a part without an ETag"))?;
+            let etag = etag.ok_or(Failure::MalformedResponse("missing ETag"))?;
             completion += &format!("<Part><PartNumber>{number}</PartNumber><ETag>{}</ETag></Part>", xml::escape(&etag));
         }
         completion += "</CompleteMultipartUpload>";
         let query = format!("uploadId={upload}");
-        let body = crate::payload::Walk::of(completion.into());
-        let ask = Ask { body, sha256: UNSIGNED, ..Ask::of(Method::POST, path, &query) };
-        let answer = self.client.ask(ask).await?;
-        // S3 may find out that it failed after it has begun to say yes.
-        if let Some(error) = xml::text(&answer, "Code") {
-            return Err(Failure::Refused { status: 200, code: error, message: String::new() });
+        let body = crate::payload::RingBody::of(completion.into());
+        let request = S3Request { body, sha256: UNSIGNED, ..S3Request::new(Method::POST, path, &query) };
+        let response = self.client.send_buffered(request).await?;
+        // CompleteMultipartUpload can return an error in a 200 response.
+        if let Some(error) = xml::text(&response, "Code") {
+            return Err(Failure::Rejected { status: 200, code: error, message: String::new() });
         }
-        Ok(Done { bytes: size, objects: 1, ..Done::default() })
+        Ok(Sample { bytes: size, objects: 1, ..Sample::default() })
     }
 }
 
-/// Reads a body to its end, so that the connection is free for the next request.
+/// Reads a body to its end, so that the connection can be reused.
 async fn drain(mut body: Incoming, mut each: impl FnMut(&[u8]) -> Result<(), Mismatch>) -> Result<(), Failure> {
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| Failure::Connection(innermost(&error)))?;
+        let frame = frame.map_err(|error| Failure::Connection(root_cause(&error)))?;
         if let Some(bytes) = frame.data_ref() {
             each(bytes)?;
         }

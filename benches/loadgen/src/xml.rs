@@ -1,43 +1,30 @@
-//! As much XML as the answers of a listing, of an upload and of an error need: the texts of elements of one name. Answers come
-//! from servers that we only load, so nothing here trusts their shape: what is missing is missing.
+//! Extracts the text of elements from XML responses. Parsing stops silently at malformed input.
 
-/// The texts of all elements of this name, in order, unescaped.
+use quick_xml::Reader;
+pub use quick_xml::escape::partial_escape as escape;
+use quick_xml::escape::unescape;
+use quick_xml::events::Event;
+
+/// The unescaped content of every element called `name`, in document order.
 pub fn texts<'a>(xml: &'a str, name: &'a str) -> impl Iterator<Item = String> + 'a {
-    let (open, close) = (format!("<{name}>"), format!("</{name}>"));
-    let mut rest = xml;
+    let mut reader = Reader::from_str(xml);
     std::iter::from_fn(move || {
-        let (_, behind) = rest.split_once(&open)?;
-        let (text, behind) = behind.split_once(&close)?;
-        rest = behind;
-        Some(unescape(text))
+        loop {
+            match reader.read_event().ok()? {
+                Event::Start(tag) if tag.name().as_ref() == name => {
+                    let span = reader.read_to_end(tag.name()).ok()?;
+                    return Some(unescape(xml.get(span.start as usize..span.end as usize)?).ok()?.into_owned());
+                }
+                Event::Eof => return None,
+                _ => {}
+            }
+        }
     })
 }
 
-/// The text of the first element of this name.
+/// The unescaped content of the first element called `name`.
 pub fn text(xml: &str, name: &str) -> Option<String> {
     texts(xml, name).next()
-}
-
-fn unescape(text: &str) -> String {
-    if !text.contains('&') {
-        return text.to_owned();
-    }
-    // The ampersand last, or `&amp;lt;` would become a bracket.
-    let named = [
-        ("&lt;", "<"),
-        ("&gt;", ">"),
-        ("&quot;", "\""),
-        ("&#34;", "\""),
-        ("&apos;", "'"),
-        ("&#39;", "'"),
-        ("&amp;", "&"),
-    ];
-    named.iter().fold(text.to_owned(), |text, (escaped, letter)| text.replace(escaped, letter))
-}
-
-/// A text as it may stand in an element.
-pub fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
 #[cfg(test)]

@@ -1,26 +1,25 @@
 //! What an operator can do about each problem in a status.
 
-use cairn_node::admin::status::probe::NOT_READY;
-use cairn_node::admin::status::{Drive, Node, Status};
-
-/// How the journal and the operating system describe a lack of space. A status carries the errors of drives only as text.
-const NO_SPACE: [&str; 5] = ["disk full", "reserve are full", "no storage space", "No space left", "quota exceeded"];
+use cairn_admin_api::api::drive::{Drive, DriveState};
+use cairn_admin_api::api::node::{Liveness, Node};
+use cairn_admin_api::api::status::{ClusterStatus, ExcludedDrive};
 
 /// The remedies, causes before consequences.
-pub fn remedies(status: &Status) -> Vec<String> {
+pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     let mut remedies: Vec<String> = status.nodes.iter().filter(|node| !node.is_alive()).map(for_node).collect();
-    // The drives of a node that is down need nothing but their node.
+    // Drives of a node that is down need no remedy of their own.
     let is_on_live_node = |drive: &&Drive| status.nodes.iter().all(|node| node.id != drive.node || node.is_alive());
     let has_failed = |drive: &&Drive| {
-        drive.state != "lost" && (drive.problem.is_some() || status.metadata.drives_left.contains_key(&drive.id))
+        drive.state != DriveState::Lost
+            && (drive.problem.is_some() || status.metadata.excluded_drives.contains_key(&drive.id))
     };
-    let remedy = |drive: &Drive| for_drive(drive, status.metadata.drives_left.get(&drive.id));
+    let remedy = |drive: &Drive| for_drive(drive, status.metadata.excluded_drives.get(&drive.id));
     remedies.extend(status.drives.iter().filter(is_on_live_node).filter(has_failed).map(remedy));
     let (data, repair) = (&status.data, &status.repair);
     let mut add = |applies: bool, remedy: &str| remedies.extend(applies.then(|| remedy.to_owned()));
     add(
         data.stripes_lost + data.stripes_unreachable > 0,
-        "`cairn unreadable` lists the objects that cannot be read. They are back when their drives are; otherwise restore them from a backup.",
+        "`cairn unreadable` lists the objects that cannot be read. They become readable when their drives return; otherwise restore them from a backup.",
     );
     add(
         data.stripes_needing_a_drive + repair.waiting_for_a_drive > 0,
@@ -37,20 +36,20 @@ pub fn remedies(status: &Status) -> Vec<String> {
 
 fn for_node(node: &Node) -> String {
     let name = node.name();
-    if node.standing == NOT_READY {
+    if node.liveness == Liveness::NotReady {
         return format!(
             "Node {name} is starting or stopping. If that persists, read its log: it may be in a restart loop."
         );
     }
     format!(
-        "Start node {name}, or check the network and firewall if it is running. If it is gone for good, run `cairn node remove {name} --gone`."
+        "Start node {name}, or check the network and firewall if it is running. If it is permanently lost, run `cairn node remove {name} --gone`."
     )
 }
 
-/// The remedy for a drive that has a problem, or that the log has left for the reason `left_by_log`.
-fn for_drive(drive: &Drive, left_by_log: Option<&String>) -> String {
+/// The remedy for a drive that has a problem, or that the operation log has excluded.
+fn for_drive(drive: &Drive, excluded: Option<&ExcludedDrive>) -> String {
     let name = &drive.label;
-    if drive.problem.iter().chain(left_by_log).all(|why| NO_SPACE.iter().any(|text| why.contains(text))) {
+    if (drive.problem.is_none() || drive.out_of_space) && excluded.is_none_or(|excluded| excluded.out_of_space) {
         return format!(
             "{name} ran out of space: free some on its filesystem (docs/operations/capacity.md), and restart its server if this persists."
         );

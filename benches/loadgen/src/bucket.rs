@@ -1,4 +1,4 @@
-//! The bucket, before and after: made if it is not there, filled, and in the end as it was found.
+//! Creates, lists and cleans up the bucket of a run.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -7,47 +7,44 @@ use http::Method;
 use md5::Md5;
 use sha2::{Digest, Sha256};
 
-use crate::client::{Ask, Failure, S3Client, encode};
-use crate::payload::Walk;
+use crate::client::{Failure, S3Client, S3Request, encode};
+use crate::payload::RingBody;
 use crate::xml;
 
-/// How many keys are listed, and deleted, at a time: what S3 takes.
+/// The S3 limit for ListObjectsV2 and DeleteObjects.
 const PAGE_KEYS: usize = 1000;
 
-/// Where a run's objects are.
 #[derive(Debug, Clone)]
-pub struct Stage {
+pub struct Bucket {
     bucket: String,
-    /// Before every key of the run; no other run has it.
+    /// The key prefix, unique to this run.
     prefix: String,
-    /// Whether the run has made the bucket.
-    made: bool,
+    /// Whether this run created the bucket.
+    created: bool,
 }
 
-/// One page of a listing.
 #[derive(Debug)]
 pub struct Page {
-    /// The keys, in order.
     pub keys: Vec<String>,
-    /// What asks for the next page; none behind the last one.
+    /// The continuation token, or `None` on the last page.
     pub next: Option<String>,
 }
 
-impl Stage {
-    /// The bucket of a run: the one that was named, made if it is not there, or a new one.
-    pub async fn set(client: &mut S3Client, named: Option<&str>, region: &str, run: u64) -> Result<Self, Failure> {
+impl Bucket {
+    /// Opens the named bucket, creating it if necessary. Without a name, creates a new bucket.
+    pub async fn open(client: &mut S3Client, named: Option<&str>, region: &str, run: u64) -> Result<Self, Failure> {
         let bucket = named.map_or_else(|| format!("cairn-bench-{run:016x}"), str::to_owned);
         let path = format!("/{bucket}");
-        let there = match named {
+        let exists = match named {
             None => false,
-            Some(_) => match client.ask(Ask::of(Method::HEAD, &path, "")).await {
+            Some(_) => match client.send_buffered(S3Request::new(Method::HEAD, &path, "")).await {
                 Ok(_) => true,
-                Err(Failure::Refused { status: 404, .. }) => false,
+                Err(Failure::Rejected { status: 404, .. }) => false,
                 Err(failure) => return Err(failure),
             },
         };
-        if !there {
-            // The first region is the one that must not be named.
+        if !exists {
+            // S3 rejects `us-east-1` as a location constraint.
             let body = match region {
                 "us-east-1" => Bytes::new(),
                 region => Bytes::from(format!(
@@ -57,41 +54,39 @@ impl Stage {
                 )),
             };
             let sha256 = hex::encode(Sha256::digest(&body));
-            let ask = Ask { body: Walk::of(body), sha256: &sha256, ..Ask::of(Method::PUT, &path, "") };
-            client.ask(ask).await?;
+            let request =
+                S3Request { body: RingBody::of(body), sha256: &sha256, ..S3Request::new(Method::PUT, &path, "") };
+            client.send_buffered(request).await?;
         }
-        Ok(Self { bucket, prefix: format!("run-{run:016x}"), made: !there })
+        Ok(Self { bucket, prefix: format!("run-{run:016x}"), created: !exists })
     }
 
-    /// The bucket's name.
-    pub fn bucket(&self) -> &str {
+    pub fn name(&self) -> &str {
         &self.bucket
     }
 
-    /// The path of an object.
     pub fn path(&self, object: u64) -> String {
         format!("/{}/{}/{object:08}", self.bucket, self.prefix)
     }
 
-    /// A page of the run's keys.
     pub async fn list(&self, client: &mut S3Client, after: Option<&str>) -> Result<Page, Failure> {
         let token = after.map_or_else(String::new, |token| format!("continuation-token={}&", encode(token)));
         let query = format!("{token}list-type=2&max-keys={PAGE_KEYS}&prefix={}%2F", self.prefix);
-        let text = client.ask(Ask::of(Method::GET, &format!("/{}", self.bucket), &query)).await?;
+        let text = client.send_buffered(S3Request::new(Method::GET, &format!("/{}", self.bucket), &query)).await?;
         let keys: Vec<String> = xml::texts(&text, "Key").collect();
         let truncated = match xml::text(&text, "IsTruncated").as_deref() {
             Some("true") => true,
             Some("false") => false,
-            _ => return Err(Failure::Answer("a listing that does not say whether there is more")),
+            _ => return Err(Failure::MalformedResponse("listing without IsTruncated")),
         };
         let next = xml::text(&text, "NextContinuationToken").filter(|_| truncated);
         if truncated && next.is_none() {
-            return Err(Failure::Answer("a listing that does not say where there is more"));
+            return Err(Failure::MalformedResponse("truncated listing without a continuation token"));
         }
         Ok(Page { keys, next })
     }
 
-    /// Removes what the run has made: its objects, and the bucket if it was the run's own. How many objects there were.
+    /// Deletes the run's objects, and the bucket if the run created it. Returns the number of objects deleted.
     pub async fn clear(&self, client: &mut S3Client) -> Result<u64, Failure> {
         let (mut removed, mut after) = (0, None);
         loop {
@@ -105,8 +100,8 @@ impl Stage {
                 None => break,
             }
         }
-        if self.made {
-            client.ask(Ask::of(Method::DELETE, &format!("/{}", self.bucket), "")).await?;
+        if self.created {
+            client.send_buffered(S3Request::new(Method::DELETE, &format!("/{}", self.bucket), "")).await?;
         }
         Ok(removed)
     }
@@ -117,12 +112,16 @@ impl Stage {
         let body = Bytes::from(format!("<Delete><Quiet>true</Quiet>{objects}</Delete>"));
         let (sha256, md5) = (hex::encode(Sha256::digest(&body)), BASE64.encode(Md5::digest(&body)));
         let path = format!("/{}", self.bucket);
-        let ask =
-            Ask { body: Walk::of(body), sha256: &sha256, md5: Some(&md5), ..Ask::of(Method::POST, &path, "delete=") };
-        let text = client.ask(ask).await?;
+        let request = S3Request {
+            body: RingBody::of(body),
+            sha256: &sha256,
+            md5: Some(&md5),
+            ..S3Request::new(Method::POST, &path, "delete=")
+        };
+        let text = client.send_buffered(request).await?;
         match xml::text(&text, "Error") {
             None => Ok(()),
-            Some(error) => Err(Failure::Refused {
+            Some(error) => Err(Failure::Rejected {
                 status: 200,
                 code: xml::text(&error, "Code").unwrap_or_default(),
                 message: xml::text(&error, "Message").unwrap_or_default(),

@@ -1,0 +1,256 @@
+//! Creates a node's configuration files and validates its drives, for `cairn init` and `cairn join`.
+//!
+//! Options, drives and the cluster are validated before anything is written. Then `cluster.json`, `credentials.json`
+//! and the drives are written, and `node.toml` last. Until `node.toml` exists, an interrupted command can be repeated.
+//! Afterwards it is rejected, because forming a cluster twice would create two clusters with one identity.
+
+pub mod from_server;
+pub mod init;
+pub mod join;
+pub mod recover;
+pub mod renew;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use cairn_core::ClusterId;
+use cairn_gateway::tls::TlsError;
+use cairn_journal::files::Files;
+use cairn_storage_node::{DirError, DriveDir, Identity, Inspect};
+use serde::Serialize;
+
+use crate::config::cluster_file::{ClusterFile, ClusterFileError};
+use crate::config::credentials::{Credentials, CredentialsError};
+use crate::config::join_token::InvalidToken;
+use crate::config::key_files::{self, InsideDrive};
+use crate::config::log_retention::History;
+use crate::config::node::{NodeConfig, Patience, Role};
+use crate::config::node_tls::NodeTlsConfig;
+use crate::config::state_dir::{CLUSTER, NODE};
+use crate::config::tls::TlsConfig;
+use crate::drives::discovery::{self, StartError};
+
+/// Why a node could not be set up.
+#[derive(Debug, thiserror::Error)]
+pub enum SetupError {
+    #[error("{0}")]
+    InvalidConfig(String),
+    #[error(
+        "{path} already exists: start this node with `cairn node --config {path}`, even if its drives are new. To add another \
+         node on this machine, use a different --dir",
+        path = .0.display()
+    )]
+    Exists(PathBuf),
+    #[error(transparent)]
+    Start(#[from] StartError),
+    #[error(transparent)]
+    Dir(#[from] DirError),
+    #[error("{path} belongs to an existing cluster: `cairn init` creates a new cluster and needs empty drives", path = .0.display())]
+    Formed(PathBuf),
+    #[error("{path} is a drive of node {node}, which is alive at {address}: stop it first, or move this copy away", path = path.display())]
+    Alive { path: PathBuf, node: String, address: String },
+    #[error(transparent)]
+    InsideDrive(#[from] InsideDrive),
+    #[error(transparent)]
+    Token(#[from] InvalidToken),
+    #[error(transparent)]
+    Cluster(#[from] ClusterFileError),
+    #[error("{path} belongs to another cluster: use a different --dir", path = .0.display())]
+    OtherCluster(PathBuf),
+    #[error(transparent)]
+    Credentials(#[from] CredentialsError),
+    #[error("cannot reach any node of the cluster: {0}")]
+    Unreachable(String),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error("{0}")]
+    Drives(String),
+    #[error("{path}: {source}", path = path.display())]
+    File { path: PathBuf, source: std::io::Error },
+}
+
+/// The result of setting up a node.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct NodeSetup {
+    pub cluster: String,
+    /// `None` if the node generates its id at its first start.
+    pub node: Option<String>,
+    pub config: PathBuf,
+    pub files: Vec<CreatedFile>,
+    #[serde(skip)]
+    pub summary: String,
+    /// The next step, other than starting the node.
+    #[serde(skip)]
+    pub next: Option<&'static str>,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct CreatedFile {
+    pub path: PathBuf,
+    pub purpose: &'static str,
+}
+
+/// The options that all ways of setting up a node share.
+#[derive(Debug, Clone)]
+pub struct SetupOptions {
+    /// The directory for the node's configuration files.
+    pub dir: PathBuf,
+    /// The address for connections from other nodes.
+    pub listen: SocketAddr,
+    pub s3: SocketAddr,
+    pub metrics: Option<SocketAddr>,
+    pub zone: String,
+    pub tls: Option<TlsConfig>,
+    pub node_tls: Option<NodeTlsConfig>,
+}
+
+/// Builds the node's configuration.
+pub fn config(options: &SetupOptions, drives: Vec<PathBuf>, seeds: Vec<SocketAddr>) -> Result<NodeConfig, SetupError> {
+    let (tls, node_tls) = (options.tls.clone(), options.node_tls.clone());
+    // Reject now what the node would reject when it starts.
+    key_files::require_state_outside_drives(&options.dir, &drives)?;
+    for key in tls.iter().map(|tls| &tls.key).chain(node_tls.iter().map(|tls| &tls.key)) {
+        key_files::require_outside_drives(key, &drives)?;
+    }
+    tls.as_ref().map(TlsConfig::open).transpose()?;
+    node_tls.as_ref().map(NodeTlsConfig::open).transpose()?;
+    Ok(NodeConfig {
+        tls,
+        node_tls,
+        cluster: PathBuf::from(CLUSTER),
+        drives,
+        listen: options.listen,
+        seeds,
+        s3: Some(options.s3),
+        metrics: options.metrics,
+        zone: options.zone.clone(),
+        roles: Role::ALL.into(),
+        signature_v2: true,
+        overlay: None,
+        index_cache_mib: None,
+        master_keys: None,
+        // Commands on this machine find the node's endpoint and the root key in the same directory.
+        told_in: Some(PathBuf::from(".")),
+        history: History::default(),
+        patience: Patience::default(),
+    })
+}
+
+/// The configuration directory of a node that is being set up.
+#[derive(Debug)]
+pub struct NodeDir(PathBuf);
+
+impl NodeDir {
+    /// Fails if the directory already holds a node. Creates nothing.
+    pub fn look(dir: &Path) -> Result<Self, SetupError> {
+        let dir = absolute(dir)?;
+        let node = dir.join(NODE);
+        if node.exists() { Err(SetupError::Exists(node)) } else { Ok(Self(dir)) }
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// The cluster file left by an interrupted command, if any.
+    pub fn cluster(&self) -> Result<Option<ClusterFile>, SetupError> {
+        Ok(ClusterFile::read_if_present(&self.0.join(CLUSTER))?)
+    }
+
+    /// Creates the directory and the cluster file.
+    pub fn write_cluster(&self, cluster: &ClusterFile) -> Result<PathBuf, SetupError> {
+        let created = key_files::create_directory(&self.0, 0o750);
+        created.map_err(|source| SetupError::File { path: self.0.clone(), source })?;
+        let path = self.0.join(CLUSTER);
+        match self.cluster()? {
+            None => cluster.write(&path)?,
+            Some(known) if known == *cluster => {}
+            // The command was interrupted, and the peer secret was rotated before it was repeated.
+            Some(known) if (known.cluster, &known.secret) == (cluster.cluster, &cluster.secret) => {
+                let newest = cluster.passes.newest().clone();
+                ClusterFile::update(&path, |file| file.passes.renew(newest, file.cluster))?;
+            }
+            Some(_) => return Err(SetupError::OtherCluster(path)),
+        }
+        Ok(path)
+    }
+
+    /// Removes a leftover root key. It may have been rotated since, and a node that finds no decryptable root key in the log
+    /// would bring it back. The node writes the current one when it starts.
+    pub fn remove_saved_root_key(&self) -> Result<(), SetupError> {
+        let path = Credentials::path_in(&self.0);
+        match std::fs::remove_file(&path) {
+            Err(source) if source.kind() != std::io::ErrorKind::NotFound => Err(SetupError::File { path, source }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Writes `node.toml`, which completes the setup.
+    pub fn write_node(&self, config: &NodeConfig) -> Result<PathBuf, SetupError> {
+        let path = self.0.join(NODE);
+        let failed = |source| SetupError::File { path: path.clone(), source };
+        let text = config.to_text().map_err(|error| failed(std::io::Error::other(error)))?;
+        let temporary = path.with_extension("new");
+        std::fs::write(&temporary, text).and_then(|()| std::fs::rename(&temporary, &path)).map_err(failed)?;
+        Ok(path)
+    }
+}
+
+fn absolute(path: &Path) -> Result<PathBuf, SetupError> {
+    std::path::absolute(path).map_err(|source| SetupError::File { path: path.to_owned(), source })
+}
+
+pub fn absolute_paths(paths: &[PathBuf]) -> Result<Vec<PathBuf>, SetupError> {
+    paths.iter().map(|path| absolute(path)).collect()
+}
+
+/// Inspects directories without changing them, and returns those that already hold a drive. These must all belong to
+/// `cluster` and to one node.
+pub fn inspect_drives(
+    files: &dyn Files,
+    paths: &[PathBuf],
+    cluster: Option<ClusterId>,
+) -> Result<Vec<(PathBuf, Identity)>, SetupError> {
+    discovery::named_once(paths)?;
+    let mut present = Vec::new();
+    for path in paths {
+        let path = path.clone();
+        match DriveDir::inspect(files, &path)? {
+            Inspect::Missing | Inspect::Empty => cairn_storage_node::require_capacity(files, &path)?,
+            Inspect::Drive { identity, .. } => match cluster {
+                Some(cluster) if cluster == identity.cluster => present.push((path, identity)),
+                Some(expected) => return Err(DirError::OtherCluster { path, found: identity.cluster, expected }.into()),
+                None => return Err(SetupError::Formed(path)),
+            },
+            Inspect::Foreign(names) => return Err(DirError::Foreign { path, names }.into()),
+            Inspect::Corrupt(what) => return Err(DirError::Corrupt { file: path, what }.into()),
+            Inspect::Newer(found) => return Err(DirError::Newer { path, found }.into()),
+        }
+    }
+    discovery::belong_together(&present)?;
+    Ok(present)
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::entropy::SeededEntropy;
+
+    use super::*;
+    use crate::config::cluster_secret::ClusterSecret;
+    use crate::config::peer_secrets::Passes;
+
+    #[test]
+    fn repeated_setup_adopts_newest_secret_of_same_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        let node_dir = NodeDir::new(dir.path()).unwrap();
+        let mut cluster = ClusterFile::draw(&*SeededEntropy::new(3));
+        node_dir.write_cluster(&cluster).unwrap();
+        cluster.passes = Passes::first(&ClusterSecret::from_bytes([9; 32]));
+        for _ in 0..2 {
+            let path = node_dir.write_cluster(&cluster).unwrap();
+            assert_eq!(ClusterFile::read(&path).unwrap().passes.newest(), cluster.passes.newest());
+        }
+        let other = node_dir.write_cluster(&ClusterFile::draw(&*SeededEntropy::new(4)));
+        assert!(matches!(other, Err(SetupError::OtherCluster(_))));
+    }
+}

@@ -1,0 +1,118 @@
+//! `cairn init --from-server`: converts a standalone server into the first node of a cluster, keeping its data.
+//!
+//! No data is copied: a standalone server already has a cluster id and secret, and its log becomes that of the first
+//! voter. This writes the configuration files and then a member record on each drive. Until that last step, the drives
+//! can still be started as a standalone server.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use cairn_journal::files::Files;
+use cairn_journal::files::real::RealFiles;
+use cairn_storage_node::enlistment::Progress;
+use cairn_storage_node::{DirError, DriveDir, Enlistment, Membership};
+
+use crate::config::cluster_file::{ClusterFile, ClusterFileError};
+use crate::config::file::FileError;
+use crate::config::key_files;
+use crate::config::node::NodeConfig;
+use crate::config::state_dir::{CLUSTER, NODE};
+use crate::drives::discovery::{self, StartError};
+use crate::drives::raft_identity::FIRST_VOTER;
+use crate::setup::{self, CreatedFile, NodeSetup, SetupOptions};
+
+#[derive(Debug, thiserror::Error)]
+pub enum ConversionError {
+    #[error(transparent)]
+    Start(#[from] StartError),
+    #[error(transparent)]
+    Dir(#[from] DirError),
+    /// All drives are required; one left dir could later start as the old standalone server.
+    #[error("{} cannot be used ({why}): the conversion needs all of the server's drives", path.display())]
+    Unusable { path: PathBuf, why: String },
+    #[error("{} already belongs to a cluster node: start it with `cairn node --config FILE`", path.display())]
+    Node { path: PathBuf },
+    #[error(transparent)]
+    Cluster(#[from] ClusterFileError),
+    #[error("{} belongs to another cluster: use a different --dir", path.display())]
+    OtherCluster { path: PathBuf },
+    /// Without the server's cluster file its access keys would be lost.
+    #[error(
+        "{} has no cluster.json for these drives: name the server's state directory with --state. If the file is lost, start \
+         `cairn server` once to create a new one",
+        state.display()
+    )]
+    NoClusterFile { state: PathBuf },
+    #[error(transparent)]
+    Setup(#[from] setup::SetupError),
+    #[error(transparent)]
+    Config(#[from] FileError),
+    #[error("{}: {source}", path.display())]
+    File { path: PathBuf, source: std::io::Error },
+}
+
+/// Converts the drives. `state` is the server's state directory. It can be repeated after an interruption.
+pub fn run(options: &SetupOptions, paths: &[PathBuf], state: &Path) -> Result<NodeSetup, ConversionError> {
+    let files = RealFiles::shared();
+    let mut drives = Vec::new();
+    for path in paths {
+        let failed = |source| ConversionError::File { path: path.clone(), source };
+        drives.push(std::path::absolute(path).map_err(failed)?);
+    }
+    let found = discovery::look(&*files, &drives, false)?;
+    if let Some(without) = found.without.into_iter().next() {
+        return Err(ConversionError::Unusable { path: without.path, why: without.why });
+    }
+    let dirs = open(&files, &drives)?;
+    let failed = |path: &Path| {
+        let path = path.to_owned();
+        move |source| ConversionError::File { path, source }
+    };
+    let config = setup::config(options, drives, vec![options.listen])?;
+    let file = ClusterFile::read_if_present(&state.join(CLUSTER))?;
+    let file = file.filter(|file| file.cluster == dirs[0].identity().cluster);
+    let file = file.ok_or_else(|| ConversionError::NoClusterFile { state: state.to_owned() })?;
+    key_files::create_directory(&options.dir, 0o750).map_err(failed(&options.dir))?;
+    let dir = std::path::absolute(&options.dir).map_err(failed(&options.dir))?;
+    let (cluster, node) = (dir.join(CLUSTER), dir.join(NODE));
+    match ClusterFile::read_if_present(&cluster)? {
+        Some(known) if known != file => return Err(ConversionError::OtherCluster { path: cluster }),
+        Some(_) => {}
+        None => file.write(&cluster)?,
+    }
+    let text = config.to_text().map_err(|error| failed(&node)(std::io::Error::other(error)))?;
+    std::fs::write(&node, text).map_err(failed(&node))?;
+    // Validate the configuration before the irreversible step.
+    NodeConfig::read(&node)?;
+    // From here on, the drives cannot be started as a standalone server.
+    let membership = Some(Membership { member: FIRST_VOTER, progress: Progress::Member });
+    for dir in &dirs {
+        dir.enlist(Enlistment { generation: 1, membership })?;
+    }
+    let identity = dirs[0].identity();
+    Ok(NodeSetup {
+        cluster: identity.cluster.to_string(),
+        node: Some(identity.node.to_string()),
+        summary: format!("converted the server and its {} drives into the first node of a cluster", dirs.len()),
+        files: vec![
+            CreatedFile { path: cluster, purpose: "cluster id and secret (keep private)" },
+            CreatedFile { path: node.clone(), purpose: "node configuration" },
+        ],
+        config: node,
+        next: None,
+    })
+}
+
+/// Opens and locks the drives. Fails if they have already been started as a cluster node.
+fn open(files: &Arc<dyn Files>, drives: &[PathBuf]) -> Result<Vec<DriveDir>, ConversionError> {
+    let mut dirs = Vec::new();
+    for path in drives {
+        let dir = DriveDir::open(files.clone(), path)?;
+        let record = dir.enlistment()?;
+        if record.membership.is_some() && record.generation > 1 {
+            return Err(ConversionError::Node { path: path.clone() });
+        }
+        dirs.push(dir);
+    }
+    Ok(dirs)
+}

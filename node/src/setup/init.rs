@@ -1,0 +1,81 @@
+//! `cairn init`: creates a cluster and its first node.
+//!
+//! Only the drives record that this node bootstraps the cluster (in `member.json`). A node whose drives were replaced
+//! therefore joins the others, and never creates a second cluster with the same id and secret.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use cairn_core::clock::SystemClock;
+use cairn_core::entropy::SystemEntropy;
+use cairn_journal::Shell;
+use cairn_journal::files::real::RealFiles;
+use cairn_lsm::MemoryOverlays;
+use cairn_storage_node::enlistment::Progress;
+use cairn_storage_node::{Enlistment, Formation, Membership};
+
+use crate::config::cluster_file::ClusterFile;
+use crate::config::credentials::Credentials;
+use crate::config::log_retention::History;
+use crate::drives::locked::Rooms;
+use crate::drives::raft_identity::FIRST_VOTER;
+use crate::environment::Parts;
+use crate::setup::{self, CreatedFile, NodeDir, NodeSetup, SetupError, SetupOptions};
+
+/// Creates the node. It can be repeated after an interruption.
+pub fn run(options: &SetupOptions, drives: &[PathBuf]) -> Result<NodeSetup, SetupError> {
+    let parts = Parts {
+        files: RealFiles::shared(),
+        overlays: Arc::new(MemoryOverlays),
+        index_cache_mib: None,
+        clock: SystemClock::start(),
+        entropy: SystemEntropy::shared(),
+        shell: Shell::Thread,
+        history: History::default(),
+    };
+    let node_dir = NodeDir::new(&options.dir)?;
+    let drives = setup::absolute_paths(drives)?;
+    let config = setup::config(options, drives.clone(), vec![options.listen])?;
+    config.check().map_err(SetupError::InvalidConfig)?;
+    let existing = node_dir.cluster()?;
+    let known = setup::inspect_drives(&*parts.files, &drives, existing.as_ref().map(|cluster| cluster.cluster))?;
+    if let Some((path, _)) = known.into_iter().find(|(_, identity)| identity.state == Formation::Formed) {
+        return Err(SetupError::Formed(path));
+    }
+    let key = match (Credentials::from_environment()?, Credentials::read(node_dir.path())?) {
+        (Some(from_environment), _) => from_environment,
+        (None, Some(known)) => known,
+        (None, None) => Credentials::draw(&*parts.entropy),
+    };
+    let cluster = existing.unwrap_or_else(|| ClusterFile::draw(&*parts.entropy));
+    let cluster_path = node_dir.write_cluster(&cluster)?;
+    // Save the root key first: a key that exists only in the log would lock the operator out.
+    key.write(node_dir.path())?;
+    let rooms = Rooms::open_node(&parts, &drives, cluster.cluster, &cluster.secret);
+    let rooms = rooms.map_err(|error| SetupError::Drives(format!("{error:#}")))?;
+    let membership = Some(Membership { member: FIRST_VOTER, progress: Progress::Founding });
+    for dir in rooms.dirs() {
+        dir.enlist(Enlistment { generation: 1, membership })?;
+    }
+    let path = node_dir.write_node(&config)?;
+    Ok(NodeSetup {
+        cluster: cluster.cluster.to_string(),
+        node: Some(rooms.node().to_string()),
+        summary: format!(
+            "created node {}, the first node of cluster {}, with {} drives",
+            rooms.node(),
+            cluster.cluster,
+            drives.len()
+        ),
+        files: vec![
+            CreatedFile { path: path.clone(), purpose: "node configuration" },
+            CreatedFile { path: cluster_path, purpose: "cluster id and secret (keep private)" },
+            CreatedFile {
+                path: Credentials::path_in(node_dir.path()),
+                purpose: "root key for S3 clients and cairn commands",
+            },
+        ],
+        config: path,
+        next: Some("to add a machine, run `cairn node token` here and `cairn join` there"),
+    })
+}

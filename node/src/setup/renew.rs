@@ -1,0 +1,71 @@
+//! `cairn secret renew`: installs the current peer secret on a node that missed a rotation, or recreates its lost
+//! cluster file.
+
+use std::path::{Path, PathBuf};
+
+use cairn_journal::files::real::RealFiles;
+use cairn_storage_node::{DriveDir, Inspect};
+use serde::Serialize;
+
+use crate::config::cluster_file::ClusterFile;
+use crate::config::file::FileError;
+use crate::config::join_token::JoinToken;
+use crate::config::node::NodeConfig;
+use crate::config::node_tls;
+use crate::config::state_dir::NODE;
+use crate::setup::SetupError;
+use crate::setup::join;
+
+#[derive(Debug, thiserror::Error)]
+pub enum RenewError {
+    #[error(transparent)]
+    Config(#[from] FileError),
+    #[error(transparent)]
+    Setup(#[from] SetupError),
+    #[error("the token is for another cluster: this node belongs to {0}")]
+    OtherCluster(cairn_core::ClusterId),
+    /// Replacing the file could destroy the only copy of the secret that decrypts the access keys.
+    #[error("{0} has a different cluster secret from the token: keep a copy, move it away and run this command again")]
+    OtherSecret(PathBuf),
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct Renewed {
+    pub cluster_file: PathBuf,
+    pub config: PathBuf,
+}
+
+/// Verifies the token against the cluster, then writes its secret to the cluster file of the node in `dir`.
+pub async fn run(dir: &Path, token: &str) -> Result<Renewed, RenewError> {
+    let path = dir.join(NODE);
+    let config = NodeConfig::read(&path)?;
+    let known = ClusterFile::read_if_present(&config.cluster).map_err(SetupError::from)?;
+    let token = JoinToken::decode(token).map_err(SetupError::from)?;
+    match &known {
+        Some(known) if known.cluster != token.cluster.cluster => return Err(RenewError::OtherCluster(known.cluster)),
+        Some(known) if known.secret != token.cluster.secret => return Err(RenewError::OtherSecret(config.cluster)),
+        Some(_) => {}
+        None => {
+            config.require_keys_outside_drives().map_err(SetupError::from)?;
+            for path in &config.drives {
+                // A drive that cannot be inspected is reported when the node starts.
+                if let Ok(Inspect::Drive { identity, .. }) = DriveDir::inspect(&RealFiles, path)
+                    && identity.cluster != token.cluster.cluster
+                {
+                    return Err(RenewError::OtherCluster(identity.cluster));
+                }
+            }
+        }
+    }
+    let network = node_tls::way(config.node_tls.as_ref()).map_err(SetupError::from)?;
+    let mut seeds = token.seeds;
+    seeds.extend(config.seeds.iter().filter(|seed| **seed != config.listen));
+    join::contact_cluster(&token.cluster, &seeds, network).await?;
+    let newest = token.cluster.passes.newest().clone();
+    let renewed = match known {
+        Some(_) => ClusterFile::update(&config.cluster, |file| file.passes.renew(newest, file.cluster)).map(drop),
+        None => token.cluster.write(&config.cluster),
+    };
+    renewed.map_err(SetupError::from)?;
+    Ok(Renewed { cluster_file: config.cluster, config: path })
+}

@@ -1,0 +1,120 @@
+//! Completes the generated help: groups the top-level commands, and documents the default exit codes.
+
+use clap::{Command, CommandFactory as _};
+
+use super::Cli;
+use crate::output::Text;
+
+/// Appended to the help of commands that do not document their own exit codes.
+const EXIT_CODES: &str = "Exit code: 0 on success, 1 on failure, 2 on a usage error.";
+
+const GROUPS: [(&str, &[&str]); 4] = [
+    ("Run", &["dev", "server", "init", "join", "node"]),
+    ("Inspect", &["status", "doctor", "audit", "unreadable", "placement", "log"]),
+    ("Operate", &["drive", "bucket", "zone", "profile", "repair", "rebalance", "scrub", "raft", "secret"]),
+    ("Tools", &["env", "bench", "completions"]),
+];
+
+/// The complete command-line definition.
+pub fn command() -> Command {
+    let command = with_exit_codes(Cli::command());
+    // clap cannot group subcommands, so the list is written into the template.
+    let mut groups = Text::default();
+    for (heading, names) in GROUPS {
+        groups.line(format!("{heading}:"));
+        for name in names {
+            let about = command.find_subcommand(name).and_then(Command::get_about);
+            groups.line(format!("  {name:<12} {}", about.map(ToString::to_string).unwrap_or_default()));
+        }
+        groups.line("");
+    }
+    let groups = String::from(groups);
+    command.help_template(format!(
+"{{about}}\n\n{{usage-heading}} {{usage}}\n\n{groups}Options:\n{{options}}\n\nRun `cairn COMMAND --help` for details and examples.\n"
+))
+}
+
+/// Whether the command does something itself, as opposed to only grouping subcommands.
+fn is_runnable(command: &Command) -> bool {
+    !command.has_subcommands() || command.get_arguments().next().is_some()
+}
+
+fn with_exit_codes(command: Command) -> Command {
+    let command = command.mut_subcommands(with_exit_codes);
+    let has_exit_codes = command.get_long_about().is_some_and(|about| about.to_string().contains("Exit code: "));
+    if has_exit_codes || !is_runnable(&command) {
+        return command;
+    }
+    let examples = command.get_after_help().map(|examples| format!("{examples}\n\n")).unwrap_or_default();
+    command.after_long_help(format!("{examples}{EXIT_CODES}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+
+    /// Commands that run a server or print a script have no JSON output.
+    const WITHOUT_JSON: [&str; 4] = ["cairn dev", "cairn server", "cairn node", "cairn completions"];
+
+    /// Collects every runnable command with its full name.
+    fn collect_runnable(command: &Command, name: String, found: &mut Vec<(String, Command)>) {
+        for subcommand in command.get_subcommands() {
+            collect_runnable(subcommand, format!("{name} {}", subcommand.get_name()), found);
+        }
+        if is_runnable(command) {
+            found.push((name, command.clone()));
+        }
+    }
+
+    #[test]
+    fn every_command_has_example_exit_codes_and_json() {
+        let (mut commands, mut wrong) = (Vec::new(), Vec::new());
+        collect_runnable(&command(), "cairn".to_owned(), &mut commands);
+        assert!(commands.len() > 40, "{}", commands.len());
+        for (name, mut command) in commands {
+            let has_json = command.get_arguments().any(|argument| argument.get_long() == Some("json"));
+            if has_json == WITHOUT_JSON.contains(&&*name) {
+                wrong.push(format!("{name}: --json"));
+            }
+            let help = command.render_long_help().to_string();
+            if !help.split_once("\nExample").is_some_and(|(_, examples)| examples.contains(&*name)) {
+                wrong.push(format!("{name}: no example"));
+            }
+            if help.matches("Exit code: ").count() != 1 {
+                wrong.push(format!("{name}: exit codes"));
+            }
+        }
+        assert!(wrong.is_empty(), "{wrong:#?}");
+    }
+
+    #[test]
+    fn examples_parse() {
+        let (mut commands, mut parsed_count) = (Vec::new(), 0);
+        collect_runnable(&command(), "cairn".to_owned(), &mut commands);
+        for (name, command) in commands {
+            let examples = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            for line in examples.lines().map(str::trim).filter(|line| line.starts_with("cairn ")) {
+                // Skip other programs, comments and shell substitutions.
+                let end = [" #", " && ", " | ", " > "].iter().filter_map(|end| line.find(end)).min();
+                let line = &line[..end.unwrap_or(line.len())];
+                if !line.contains("$(") {
+                    let parsed = Cli::try_parse_from(line.split_whitespace());
+                    assert!(parsed.is_ok(), "{name} shows: {line}\n{:?}", parsed.err());
+                    parsed_count += 1;
+                }
+            }
+        }
+        assert!(parsed_count > 50, "{parsed_count}");
+    }
+
+    #[test]
+    fn top_level_help_lists_every_command_once() {
+        let help = command().render_help().to_string();
+        for subcommand in command().get_subcommands() {
+            let line = format!("\n  {:<12} {}\n", subcommand.get_name(), subcommand.get_about().unwrap());
+            assert_eq!(help.matches(&line).count(), 1, "{line}{help}");
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! `cairn scrub`: starts scrubs and shows their progress.
+
+use std::process::ExitCode;
+
+use cairn_admin_api::api::drive::{DriveReports, StartScrubRequest};
+use cairn_admin_api::{Empty, endpoints};
+use cairn_loadgen::quantity::parse_size;
+use cairn_node::format::bytes;
+use clap::Subcommand;
+
+use super::drive::report_name;
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Table, Text, duration, or_dash};
+
+#[derive(Debug, Subcommand)]
+pub enum ScrubCommand {
+    /// Show each drive's scrub progress and the damage found
+    #[command(after_help = "Example:\n  cairn scrub status")]
+    Status(ConnectionArgs),
+    /// Start a scrub now, on one drive or on all
+    ///
+    /// Damaged chunks are rebuilt. A scrub in progress restarts from the beginning. Later scrubs run on the normal two-week schedule.
+    #[command(after_help = "Examples:\n  cairn scrub start\n  cairn scrub start disk-3 --bytes-per-second 200MiB")]
+    Start {
+        /// A drive's path (ADDRESS:PATH in a cluster) or id [default: all drives]
+        drive: Option<String>,
+        /// Read rate for each drive
+        #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = parse_size)]
+        bytes_per_second: u64,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+}
+
+pub async fn run(command: ScrubCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        ScrubCommand::Status(args) => {
+            let reports = args.client()?.call(endpoints::GET_SCRUB, &Empty {}).await?;
+            output::print(args.json, &reports, render(&reports))?;
+        }
+        ScrubCommand::Start { drive, bytes_per_second, connection } => {
+            let request = StartScrubRequest { bytes_per_second, drive };
+            let reports = connection.client()?.call(endpoints::START_SCRUB, &request).await?;
+            let text = format!("{} drives are being scrubbed: see `cairn scrub status`\n", reports.drives.len());
+            output::print(connection.json, &reports, text)?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn render(reports: &DriveReports) -> String {
+    let mut table = Table::new(&["DRIVE", "PASS", "STARTED", "READ", "TOTAL", "DAMAGED", "NODE"]);
+    for report in &reports.drives {
+        let scrub = report.scrub.as_ref();
+        table.row(&[
+            report_name(report),
+            &or_dash(scrub.map(|scrub| format!("{}{}", scrub.pass, if scrub.finished { ", done" } else { "" }))),
+            &or_dash(scrub.map(|scrub| duration::timestamp(scrub.started_ms))),
+            &or_dash(scrub.map(|scrub| bytes(scrub.bytes))),
+            &bytes(report.live_bytes),
+            &or_dash(scrub.map(|scrub| scrub.damaged)),
+            &report.node,
+        ]);
+    }
+    let mut text = Text::default();
+    text.append(&table.render());
+    for (node, error) in &reports.unreachable {
+        text.line(format!("node {node} is unreachable: {error}"));
+    }
+    text.into()
+}

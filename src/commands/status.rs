@@ -1,0 +1,156 @@
+//! `cairn status`: a one-screen summary that begins with whether the data is safe.
+
+pub mod capacity;
+mod degraded;
+
+use std::process::ExitCode;
+
+use cairn_admin_api::api::drive::DriveState;
+use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::{Empty, endpoints};
+use cairn_node::format::{bytes, counted};
+
+use super::quarantine;
+use crate::connection::ConnectionArgs;
+use crate::output::cluster::{drive_table, node_table, print_no_quorum};
+use crate::output::{self, Text, jobs};
+
+pub async fn run(args: ConnectionArgs) -> anyhow::Result<ExitCode> {
+    let status = match args.client()?.call(endpoints::GET_STATUS, &Empty {}).await {
+        Ok(status) => status,
+        Err(error) => {
+            return print_no_quorum(args.json, error, |report| {
+                node_table(&report.nodes) + "\n" + &drive_table(&report.drives)
+            });
+        }
+    };
+    output::print(args.json, &status, render(&status))?;
+    Ok(output::exit_code(is_healthy(&status)))
+}
+
+pub fn is_healthy(status: &ClusterStatus) -> bool {
+    status.fully_redundant && !status.capacity.is_full()
+}
+
+/// One warning for each drive in use that has returned damaged chunks.
+pub fn damage_warnings(status: &ClusterStatus) -> impl Iterator<Item = String> {
+    status.drives.iter().filter(|drive| drive.damaged_chunks > 0 && drive.state != DriveState::Lost).map(|drive| {
+        let (name, chunks) = (&drive.label, counted(drive.damaged_chunks, "damaged chunk"));
+        format!(
+            "{name} returned {chunks}: check the disk and consider replacing it (`cairn drive add DIR`, then `cairn drive drain {name}`)"
+        )
+    })
+}
+
+fn render(status: &ClusterStatus) -> String {
+    let mut text = Text::default();
+    let redundancy = if status.fully_redundant { "SAFE: fully redundant" } else { "NOT FULLY REDUNDANT" };
+    text.line(capacity::headline(&status.capacity, redundancy));
+    text.list(capacity::findings(&status.capacity));
+    text.list(&status.reasons);
+    text.line("");
+    add_data(&mut text, status);
+    text.append(&degraded::render(&status.degraded, status.as_of_ms));
+    add_metadata(&mut text, status);
+    if status.nodes.len() > 1 {
+        add_nodes(&mut text, status);
+    }
+    let stored = &status.stored;
+    let (objects, buckets) = (counted(stored.objects, "object"), counted(stored.buckets, "bucket"));
+    text.field("Stored", format!("{} in {objects}, {buckets}", bytes(stored.bytes)));
+    add_repair(&mut text, status);
+    for warning in damage_warnings(status).chain(quarantine::warning(&status.quarantine)) {
+        text.field("Warning", warning);
+    }
+    for advice in &status.advice {
+        text.field("Advice", advice);
+    }
+    text.line("");
+    text.append(&drive_table(&status.drives));
+    text.into()
+}
+
+/// For example, `, or 2 zones`.
+fn alternative(count: Option<u8>, noun: &str) -> String {
+    count.map_or_else(String::new, |count| format!(", or {}", counted(count, noun)))
+}
+
+fn add_data(text: &mut Text, status: &ClusterStatus) {
+    let data = &status.data;
+    let redundancy = match data.survives_drives {
+        None if data.stripes_lost > 0 => "some data is lost".to_owned(),
+        None if data.stripes_unreachable > 0 => "some data is unreadable until its drives return".to_owned(),
+        None if data.as_of_index.is_some() => "was written after the last redundancy check".to_owned(),
+        None => "is waiting for the redundancy check".to_owned(),
+        Some(u8::MAX) if status.stored.versions > 0 => "no object has data on the drives".to_owned(),
+        Some(u8::MAX) => "nothing is stored yet".to_owned(),
+        Some(drives) => {
+            let nodes = alternative(data.survives_nodes.filter(|_| status.nodes.len() > 1), "node");
+            let zones = alternative(data.survives_zones, "zone");
+            format!("survives the loss of {}{nodes}{zones}", counted(drives, "more drive"))
+        }
+    };
+    // Before the first scan, a count of zero would suggest data loss.
+    let is_counted = data.survives_drives.is_some() || data.stripes > 0;
+    let stripes = if is_counted { counted(data.stripes, "stripe") + ", " } else { String::new() };
+    text.field("Data", format!("{redundancy} ({stripes}STANDARD is {})", status.standard));
+    let (narrow, to_reencode) = (data.stripes_narrow, data.stripes_to_reencode);
+    if narrow + to_reencode > 0 {
+        text.field("", format!("{narrow} stripes use fewer drives than that; {to_reencode} will be re-encoded"));
+    }
+}
+
+fn add_metadata(text: &mut Text, status: &ClusterStatus) {
+    let metadata = &status.metadata;
+    let replicas = match metadata.voters {
+        0 | 1 => String::new(),
+        voters => format!("replicated to {voters} voters; the reporting node stores "),
+    };
+    let line = format!(
+        "survives the loss of {} ({replicas}{} of the log on {}, {})",
+        counted(metadata.survives_drives, "more drive"),
+        counted(metadata.copies, "copy"),
+        counted(metadata.log_drives.len(), "drive"),
+        counted(metadata.applied_index, "operation")
+    );
+    text.field("Metadata", line);
+    let parts = metadata.under_replicated_parts;
+    if parts > 0 {
+        text.field("", format!("{parts} parts of the log are being copied to other drives"));
+    }
+}
+
+fn add_nodes(text: &mut Text, status: &ClusterStatus) {
+    let metadata = &status.metadata;
+    let line = format!(
+        "{} of {} alive, {} (target {}), writes survive the loss of {} more{}",
+        status.nodes.iter().filter(|node| node.is_alive()).count(),
+        status.nodes.len(),
+        counted(metadata.voters, "voter"),
+        metadata.voters_target,
+        metadata.survives_nodes,
+        alternative(metadata.survives_zones, "zone")
+    );
+    text.field("Nodes", line);
+    for node in status.nodes.iter().filter(|node| !node.is_alive()) {
+        text.field("", format!("{} is {}", node.name(), node.liveness));
+    }
+}
+
+fn add_repair(text: &mut Text, status: &ClusterStatus) {
+    let repair = &status.repair;
+    let activity = match (repair.chunks_planned, repair.waiting_for_a_drive) {
+        (0, 0) if repair.stripes_planned > 0 => format!("{} to re-encode", counted(repair.stripes_planned, "stripe")),
+        (0, 0) if jobs::all_blocked(&repair.jobs) => "waiting".to_owned(),
+        (0, 0) if jobs::active(&repair.jobs).next().is_some() => "moving data".to_owned(),
+        (0, 0) if status.data.as_of_index.is_none() => "is waiting for the redundancy check".to_owned(),
+        (0, 0) => "nothing to do".to_owned(),
+        (0, waiting) => format!("{} waiting for a drive", counted(waiting, "chunk")),
+        (planned, _) => format!("{} to rebuild", counted(planned, "chunk")),
+    };
+    let (chunks, size) = (counted(repair.chunks_rebuilt, "chunk"), bytes(repair.bytes_rebuilt));
+    text.field("Repair", format!("{activity} ({chunks}, {size} rebuilt since startup)"));
+    for job in jobs::active(&repair.jobs) {
+        text.field("", jobs::summary(job));
+    }
+}

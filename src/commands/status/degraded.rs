@@ -1,0 +1,61 @@
+//! The lines of `cairn status` that count degraded objects. They are omitted while nothing is degraded.
+
+use cairn_admin_api::api::status::DegradedObjects;
+
+use crate::output::{Text, duration};
+
+pub fn render(degraded: &DegradedObjects, now_ms: u64) -> String {
+    let Some(since_ms) = degraded.since_ms else { return String::new() };
+    let age = duration::elapsed(now_ms.saturating_sub(since_ms) / 1000);
+    let mut text = Text::default();
+    if degraded.counted_at_index.is_none() {
+        text.field("Objects", format!("being counted; degraded for {age}"));
+        return text.into();
+    }
+    let total = &degraded.total;
+    let mut counts = vec![format!("{} fully redundant", total.healthy.objects)];
+    counts.extend(total.by_margin.iter().rev().map(|(margin, count)| match margin {
+        0 => format!("{} have no redundancy left", count.objects),
+        1 => format!("{} survive 1 more loss", count.objects),
+        _ => format!("{} survive {margin} more losses", count.objects),
+    }));
+    let truncated = if degraded.truncated { " (incomplete count)" } else { "" };
+    text.field("Objects", format!("{}{truncated}; degraded for {age}", counts.join(", ")));
+    let unreadable = match (total.lost.versions, total.unreachable.versions) {
+        (0, 0) => return text.into(),
+        (0, unreachable) => format!("{unreachable} versions are unreadable until their drives return"),
+        (lost, 0) => format!("{lost} versions are lost"),
+        (lost, unreachable) => {
+            format!("{lost} versions are lost, {unreachable} are unreadable until their drives return")
+        }
+    };
+    text.field("", format!("{unreadable}: `cairn unreadable` lists them"));
+    text.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_admin_api::api::status::{ObjectCount, RedundancyCounts};
+
+    use super::*;
+
+    fn count(objects: u64) -> ObjectCount {
+        ObjectCount { objects, versions: objects, bytes: objects }
+    }
+
+    #[test]
+    fn nothing_is_printed_without_degraded_objects() {
+        assert_eq!(render(&DegradedObjects::default(), 9), "");
+    }
+
+    #[test]
+    fn objects_are_grouped_by_remaining_redundancy() {
+        let counting = DegradedObjects { since_ms: Some(1000), ..DegradedObjects::default() };
+        assert!(render(&counting, 61_000).contains("being counted; degraded for 60 s"));
+        let by_margin = [(1, count(30)), (0, count(6))].into();
+        let total = RedundancyCounts { healthy: count(90), by_margin, lost: count(3), unreachable: count(0) };
+        let counted = DegradedObjects { counted_at_index: Some(4), total, ..counting };
+        let expected = "Objects   90 fully redundant, 30 survive 1 more loss, 6 have no redundancy left; degraded for 2 hours\n          3 versions are lost: `cairn unreadable` lists them\n";
+        assert_eq!(render(&counted, 10_000_000), expected);
+    }
+}

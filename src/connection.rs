@@ -1,0 +1,111 @@
+//! Finds the endpoints and credentials for a command, from `--endpoint` or from the directory of a local server.
+
+use std::path::PathBuf;
+
+use cairn_admin_api::client::{Client, Target, Trust};
+use cairn_core::clock::SystemClock;
+use cairn_node::config::credentials::{Credentials, CredentialsError};
+use cairn_node::config::peers_file;
+use cairn_node::config::state_dir::{RunningNode, StateFileError, nodes_path, read_nodes};
+use clap::Args;
+
+/// The default directory for a node's configuration files.
+pub const NODE_DIR_DEFAULT: &str = "/etc/cairn";
+
+#[derive(Debug, Args)]
+pub struct ConnectionArgs {
+    /// Directory of a server on this machine, from which the endpoint and credentials are read
+    /// [default: CAIRN_DIR, or the first of ./cairn-data, /etc/cairn and /var/lib/cairn with a running server]
+    #[arg(long, value_name = "DIR", conflicts_with = "endpoint")]
+    pub dir: Option<PathBuf>,
+    /// Server URL. Credentials are read from CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY, or from AWS_ACCESS_KEY_ID and
+    /// AWS_SECRET_ACCESS_KEY
+    #[arg(long, value_name = "URL")]
+    pub endpoint: Option<String>,
+    /// CA certificates (PEM) for verifying the server [default: the system's roots, or the certificate of a local server]
+    #[arg(long, value_name = "FILE", env = "CAIRN_CA")]
+    pub ca: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum DiscoveryError {
+    #[error(
+        "no server is running in {0}, or it is still starting: start one with `cairn dev`, `cairn server` or `cairn node`, or use --dir or --endpoint"
+    )]
+    NotRunning(String),
+    #[error(transparent)]
+    File(#[from] StateFileError),
+    #[error(transparent)]
+    Credentials(#[from] CredentialsError),
+    #[error(
+        "no credentials: set CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY (or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY)"
+    )]
+    NoCredentials,
+}
+
+impl ConnectionArgs {
+    /// A client for [`Self::targets`].
+    pub fn client(&self) -> Result<Client, DiscoveryError> {
+        Ok(Client::new(self.targets()?, SystemClock::start()))
+    }
+
+    /// The local targets, followed (without `--endpoint`) by the cluster's other nodes as fallbacks.
+    pub fn targets(&self) -> Result<Vec<Target>, DiscoveryError> {
+        let mut targets = self.local_targets()?;
+        if let (Some(local), None) = (targets.first().cloned(), &self.endpoint) {
+            for endpoint in peers_file::read(&self.directory()) {
+                if targets.iter().all(|target| target.endpoint != endpoint) {
+                    targets.push(Target { endpoint, ..local.clone() });
+                }
+            }
+        }
+        Ok(targets)
+    }
+
+    /// The `--endpoint`, or else every process that serves S3 from the directory.
+    pub fn local_targets(&self) -> Result<Vec<Target>, DiscoveryError> {
+        let target = |endpoint, credentials: &Credentials, certificate: Option<PathBuf>| Target {
+            endpoint,
+            access_key: credentials.access_key.clone(),
+            secret_key: credentials.secret_key.clone(),
+            trust: self.ca.clone().map(Trust::Authorities).or(certificate.map(Trust::Pinned)).unwrap_or(Trust::System),
+        };
+        if let Some(endpoint) = &self.endpoint {
+            let credentials = environment_credentials()?.ok_or(DiscoveryError::NoCredentials)?;
+            return Ok(vec![target(endpoint.clone(), &credentials, None)]);
+        }
+        let dir = self.directory();
+        let not_running = || DiscoveryError::NotRunning(dir.display().to_string());
+        let nodes = read_nodes(&dir)?;
+        if nodes.is_empty() {
+            return Err(not_running());
+        }
+        let credentials = match Credentials::read(&dir)? {
+            Some(credentials) => credentials,
+            None => environment_credentials()?.ok_or_else(not_running)?,
+        };
+        let serving = nodes.into_iter().filter(|node| !node.s3.is_empty());
+        Ok(serving.map(|RunningNode { s3, certificate, .. }| target(s3, &credentials, certificate)).collect())
+    }
+
+    /// `--dir`, or its default.
+    pub fn directory(&self) -> PathBuf {
+        let from_environment = || std::env::var_os("CAIRN_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from);
+        self.dir.clone().or_else(from_environment).unwrap_or_else(|| {
+            let defaults = ["./cairn-data", NODE_DIR_DEFAULT, "/var/lib/cairn"].map(PathBuf::from);
+            defaults.iter().find(|dir| nodes_path(dir).exists()).unwrap_or(&defaults[0]).clone()
+        })
+    }
+}
+
+fn environment_credentials() -> Result<Option<Credentials>, CredentialsError> {
+    if let Some(credentials) = Credentials::from_environment()? {
+        return Ok(Some(credentials));
+    }
+    let variable = |name| std::env::var(name).ok().filter(|value: &String| !value.is_empty());
+    let aws = variable("AWS_ACCESS_KEY_ID").zip(variable("AWS_SECRET_ACCESS_KEY"));
+    Ok(aws.map(|(access_key, secret_key)| Credentials { access_key, secret_key }))
+}

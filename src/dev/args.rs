@@ -1,0 +1,46 @@
+//! The arguments of `cairn dev`.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use cairn_node::config::log_retention::History;
+use cairn_node::config::tls::TlsArgs;
+use clap::Args;
+
+use crate::listen_address;
+
+#[derive(Debug, Args)]
+pub struct DevArgs {
+    /// Directory for all data and keys; created if missing
+    #[arg(long, default_value = "./cairn-data", value_name = "DIR")]
+    pub dir: PathBuf,
+    /// Address of the S3 endpoint. Port 0 selects a free port and prints it
+    #[arg(long, default_value = "127.0.0.1:9000", value_name = "HOST:PORT", value_parser = listen_address::parse)]
+    pub listen: SocketAddr,
+    /// Address of the unauthenticated Prometheus and health endpoints [default: off]
+    #[arg(long, value_name = "HOST:PORT", value_parser = listen_address::parse, conflicts_with = "processes")]
+    pub metrics: Option<SocketAddr>,
+    /// Number of directories to use as drives [default: 6, or the number that DIR was created with]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64))]
+    pub drives: Option<u16>,
+    /// Run N node processes with one drive each, serving S3 on consecutive ports from --listen
+    /// [default: a single process, or the number that DIR was created with]
+    #[arg(long, value_name = "N", conflicts_with = "drives", value_parser = clap::value_parser!(u16).range(1..=32))]
+    pub processes: Option<u16>,
+    /// Reject SigV2, which older clients use for presigned URLs and which does not cover the whole request
+    #[arg(long)]
+    pub no_signature_v2: bool,
+    /// Length of a day in lifecycle rules, for testing them [default: 86400]
+    #[arg(long, value_name = "SECONDS", conflicts_with = "processes", value_parser = clap::value_parser!(u32).range(1..=86_400))]
+    pub lifecycle_day: Option<u32>,
+    #[command(flatten)]
+    pub tls: TlsArgs,
+    #[command(flatten)]
+    pub history: History,
+    /// Fault injection: crash when repair reaches this failpoint
+    #[arg(long, hide = true, value_name = "FAILPOINT", conflicts_with = "processes")]
+    pub crash_at: Option<cairn_repair::moments::Moment>,
+    /// Fault injection: this drive acknowledges writes without storing them
+    #[arg(long, hide = true, value_name = "LABEL", conflicts_with = "processes")]
+    pub lose_writes_on: Option<String>,
+}

@@ -1,0 +1,85 @@
+//! The node and drive tables, and the report of a node without a quorum.
+
+use std::process::ExitCode;
+
+use cairn_admin_api::api::drive::Drive;
+use cairn_admin_api::api::node::Node;
+use cairn_admin_api::api::quorum::NoQuorumReport;
+use cairn_admin_api::client::ClientError;
+use cairn_node::format::{bytes, counted};
+
+use super::{Table, Text, exit_code, or_dash, print};
+
+/// If `error` is a no-quorum report, prints it followed by `details`. Returns any other error.
+pub fn print_no_quorum(
+    json: bool,
+    error: ClientError,
+    details: fn(&NoQuorumReport) -> String,
+) -> anyhow::Result<ExitCode> {
+    let ClientError::NoQuorum(report) = error else { return Err(error.into()) };
+    let mut text = Text::default();
+    text.line(format!("NO QUORUM: {}", report.quorum.summary()));
+    text.list(&report.reasons);
+    text.line("What to do:");
+    text.list(&report.remedies);
+    text.line(&report.stale);
+    text.line("");
+    text.append(&details(&report));
+    print(json, &report, text.into())?;
+    Ok(exit_code(false))
+}
+
+/// The node's Raft role, or `None` if it is not a member.
+pub fn raft_role(node: &Node) -> Option<&'static str> {
+    match (node.is_leader, node.is_voter) {
+        (true, _) => Some("leader"),
+        (false, true) => Some("voter"),
+        (false, false) => node.member.map(|_| "learner"),
+    }
+}
+
+pub fn node_table(nodes: &[Node]) -> String {
+    let mut table = Table::new(&["ADDRESS", "STATE", "S3", "ZONE", "RAFT", "DRIVES", "ID"]);
+    for node in nodes {
+        table.row(&[
+            &or_dash(node.address.as_ref()),
+            &node.liveness.to_string(),
+            &or_dash(node.s3.as_ref()),
+            &node.zone,
+            &or_dash(raft_role(node)),
+            &node.drives.to_string(),
+            &node.id,
+        ]);
+    }
+    table.render()
+}
+
+pub fn drive_table(drives: &[Drive]) -> String {
+    // In a cluster, paths are unique only together with the node.
+    let in_cluster = drives.iter().any(|drive| drive.address.is_some());
+    let mut header = vec!["DRIVE", "ID", "STATE", "CHUNKS", "DATA", "GARBAGE", "FREE", "PROBLEM"];
+    if in_cluster {
+        header.insert(1, "NODE");
+    }
+    let mut table = Table::new(&header);
+    for drive in drives {
+        let damage =
+            (drive.damaged_chunks > 0).then(|| format!("returned {}", counted(drive.damaged_chunks, "damaged chunk")));
+        let mut cells = vec![
+            drive.path.clone(),
+            drive.id.clone(),
+            drive.state.to_string(),
+            drive.chunks.to_string(),
+            bytes(drive.bytes),
+            bytes(drive.garbage_bytes),
+            or_dash(drive.available_bytes.map(bytes)),
+            drive.problem.clone().or(damage).unwrap_or_default(),
+        ];
+        if in_cluster {
+            cells.insert(1, drive.address.as_ref().unwrap_or(&drive.node).clone());
+        }
+        table.row(&cells.iter().map(String::as_str).collect::<Vec<_>>());
+    }
+    let chunks_column = 3 + usize::from(in_cluster);
+    table.align_right(chunks_column..=chunks_column + 3).render()
+}
