@@ -1,4 +1,5 @@
-//! `cairn dev`: one process, all roles, directories as drives; or, with `--processes`, a cluster on this machine.
+//! `cairn dev`: a development server in one process with directories as drives or, with `--processes`, a cluster on
+//! this machine.
 
 mod args;
 pub mod processes;
@@ -21,49 +22,36 @@ use cairn_node::config::credentials::Credentials;
 use cairn_node::config::key_files;
 use cairn_node::config::master_keys;
 use cairn_node::config::tls::TlsConfig;
+use cairn_node::drives::dev_layout;
 use cairn_node::environment::Parts;
+use cairn_node::fault_injection::lost_writes;
 use cairn_node::format;
 use cairn_node::runtime::Assembly;
 use cairn_node::runtime::restart::Ended;
 use cairn_node::runtime::root_key::RootKeySources;
 use cairn_node::runtime::standalone::{self, Ending, Place};
 
-/// Below this a filesystem is too small to start on: each drive needs room for a segment of its journal, of the log, and
-/// for runs.
+/// The minimum free space per drive: enough for a journal segment, a log segment and the runs.
 const SPACE_PER_DRIVE_MIN: u64 = 128 << 20;
 
-/// Below this a warning is due: it will not be long until writes are refused.
+/// Below this much free space per drive, warn that writes will soon be refused.
 const SPACE_PER_DRIVE_SMALL: u64 = 1 << 30;
 
-/// Why a server cannot be started, beside what its parts say.
+/// The filesystem is not suitable.
 #[derive(Debug, thiserror::Error)]
 pub enum DevError {
-    /// The directory cannot be asked for its space.
+    /// Its free space cannot be queried.
     #[error("{path}: {source}")]
-    Directory {
-        /// Which directory.
-        path: PathBuf,
-        /// Why not.
-        source: std::io::Error,
-    },
-    /// There is no room to begin with.
-    #[error("{path} has {available} left, and {drives} drives need at least {needed} to start")]
-    NoSpace {
-        /// Where.
-        path: PathBuf,
-        /// What there is.
-        available: String,
-        /// For how many drives.
-        drives: u16,
-        /// What they need.
-        needed: String,
-    },
+    Directory { path: PathBuf, source: std::io::Error },
+    /// It has too little free space.
+    #[error("{path} has {available} free, but {drives} drives need at least {needed} to start")]
+    NoSpace { path: PathBuf, available: String, drives: u16, needed: String },
 }
 
-/// Runs until it is told to end.
+/// Runs until a shutdown signal or a failure.
 pub async fn run(args: DevArgs) -> anyhow::Result<()> {
     key_files::require_state_outside_drives(&args.dir, &[])?;
-    // A directory that was made for several processes goes on as that.
+    // A directory created with `--processes` keeps that mode.
     match args.processes.or_else(|| processes::formed_with(&args.dir)) {
         Some(processes) => processes::run(args, processes).await,
         None => one_process(args).await,
@@ -77,8 +65,8 @@ async fn one_process(args: DevArgs) -> anyhow::Result<()> {
     let mut ending = Ending::listen()?;
     let files: Arc<dyn Files> = Arc::new(RealFiles);
     let demanded = Credentials::from_environment()?;
-    // Everything that can be refused is refused before anything is made: first the directories, then the address.
-    let plan = cairn_node::drives::dev_layout::plan(&*files, &args.dir, args.drives)?;
+    // Validate the directories and bind the address before anything is created.
+    let plan = dev_layout::plan(&*files, &args.dir, args.drives)?;
     let mut place = Place::take(args.listen, args.metrics, &args.dir).await?;
     place.make_directory()?;
     let warnings = check_space(&*files, &args.dir, &plan)?;
@@ -90,7 +78,7 @@ async fn one_process(args: DevArgs) -> anyhow::Result<()> {
         clock: SystemClock::start(),
         entropy: SystemEntropy::shared(),
         shell: Shell::Thread,
-        history: args.history,
+        log_retention: args.log_retention,
     };
     let tls = args.tls.config()?.as_ref().map(TlsConfig::open).transpose()?;
     let master_keys = master_keys::settle(&args.dir, &*parts.entropy)?;
@@ -109,17 +97,17 @@ async fn one_process(args: DevArgs) -> anyhow::Result<()> {
     let assembly = Assembly::start(parts, &args.dir, &plan, &cluster, root_key, repair, gateway).await?;
     drop(slow);
     if let Some(label) = &args.lose_writes_on {
-        cairn_node::fault_injection::lost_writes::make(&assembly, label)?;
+        lost_writes::make(assembly.client(), assembly.drives(), label)?;
     }
     let drives = format!("directories below {}", args.dir.display());
     match standalone::serve(assembly, &mut place, &mut ending, &drives, &warnings).await? {
         Ended::Asked => Ok(()),
-        // Another start would take fresh directories for lost ones: whoever watches decides about that.
+        // No in-process restart: it would replace failed drives with new directories, which the user should decide.
         Ended::Failed(failed) => Err(failed.cause.into()),
     }
 }
 
-/// Somebody watches: data that no longer fits the drives is coded anew after seconds, not hours.
+/// Shortens the delays, so that re-encoding and lifecycle rules can be observed within seconds.
 fn repair_config(lifecycle_day: Day) -> RepairConfig {
     let seconds = RepairConfig::for_dev();
     RepairConfig {
@@ -133,11 +121,7 @@ fn repair_config(lifecycle_day: Day) -> RepairConfig {
     }
 }
 
-fn check_space(
-    files: &dyn Files,
-    dir: &Path,
-    plan: &cairn_node::drives::dev_layout::Plan,
-) -> Result<Vec<String>, DevError> {
+fn check_space(files: &dyn Files, dir: &Path, plan: &dev_layout::Plan) -> Result<Vec<String>, DevError> {
     let drives = plan.of;
     let space = files.space(dir).map_err(|source| DevError::Directory { path: dir.to_owned(), source })?;
     let needed = |each: u64| each * u64::from(drives);

@@ -1,4 +1,3 @@
 //! Control loops. Each keeps its pure decision apart from the task that applies it.
 
-pub mod secret_manager;
 pub mod voters;

@@ -1,11 +1,12 @@
 //! The drives of this node: discovery, opening, replacement and registration in the cluster topology.
 
 pub mod dev_layout;
-pub mod device;
-pub mod discovery;
-pub mod fullness_log;
-pub mod local;
-pub mod log_drives;
-pub mod names;
-pub mod replacement;
+pub(crate) mod discovery;
+mod fullness_log;
+pub(crate) mod local;
+pub mod locked;
+pub(crate) mod log_drives;
+pub(crate) mod names;
+pub(crate) mod raft_identity;
+pub(crate) mod replacement;
 pub mod topology;

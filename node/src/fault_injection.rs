@@ -1,4 +1,4 @@
 //! Faults that tests inject into a real process.
 
-pub mod clock_skew;
+pub(crate) mod clock_skew;
 pub mod lost_writes;

@@ -1,8 +1,11 @@
 //! Formatting of sizes, counts and names in messages for operators.
 
+use cairn_core::WallTime;
 use cairn_repair::jobs::JobKind;
+use time::UtcDateTime;
+use time::macros::format_description;
 
-/// Bytes as people read them: 1.5 GiB.
+/// Formats a size with a binary unit, such as `1.5 GiB`.
 pub fn bytes(count: u64) -> String {
     const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
     let mut value = count as f64;
@@ -14,7 +17,7 @@ pub fn bytes(count: u64) -> String {
     if unit == 0 { format!("{count} B") } else { format!("{value:.1} {}", UNITS[unit]) }
 }
 
-/// So many of something: 1 drive, 2 drives, 3 copies.
+/// Formats a count with a noun: `1 drive`, `2 drives`, `3 copies`.
 pub fn counted(count: impl ToString, one: &str) -> String {
     match (count.to_string().as_str(), one.strip_suffix('y')) {
         ("1", _) => format!("1 {one}"),
@@ -23,7 +26,7 @@ pub fn counted(count: impl ToString, one: &str) -> String {
     }
 }
 
-/// What a job is called.
+/// The name of a repair job.
 pub fn job_name(kind: JobKind) -> &'static str {
     match kind {
         JobKind::Rebuild => "rebuild",
@@ -34,5 +37,23 @@ pub fn job_name(kind: JobKind) -> &'static str {
         JobKind::Compact => "compact",
         JobKind::Pack => "pack",
         JobKind::Collect => "collect",
+    }
+}
+
+/// Formats a time as RFC 3339 with milliseconds, such as `2026-11-21T12:00:00.000Z`.
+pub fn timestamp(time: WallTime) -> String {
+    let format = format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
+    let time = UtcDateTime::from_unix_timestamp_nanos(i128::from(time.as_millis()) * 1_000_000);
+    time.unwrap_or(UtcDateTime::MAX).format(format).expect("a UTC time has every component of the format")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timestamps_are_rfc_3339_with_milliseconds() {
+        assert_eq!(timestamp(WallTime(0)), "1970-01-01T00:00:00.000Z");
+        assert_eq!(timestamp(WallTime(1_709_210_096_007)), "2024-02-29T12:34:56.007Z");
     }
 }

@@ -1,12 +1,14 @@
-//! One running Cairn process.
+//! One running Cairn process. `README.md` describes the modules and their order.
 
 pub mod admin;
 pub mod config;
-pub mod console;
-pub mod control;
+mod console;
+mod control;
 pub mod drives;
+pub mod environment;
 pub mod fault_injection;
 pub mod format;
-pub mod metrics;
+mod metrics;
 pub mod peers;
 pub mod runtime;
+pub mod setup;

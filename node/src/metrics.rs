@@ -1,24 +1,21 @@
-//! What Prometheus is told: the gateway's traffic, the process, and all that `cairn status` knows, as numbers.
+//! Prometheus metrics: gateway traffic, the process, and the cluster status.
 //!
-//! Everything is gathered when it is asked for. What belongs to the cluster (stripes, objects, drives, nodes) is the answer
-//! of the node that counts, so every node tells the same: whoever has several takes the greatest, not the sum. What belongs
-//! to a process (traffic, the engines of its drives, `process_*`) is its own. `docs/operations/metrics.md` lists all names.
-//!
-//! - [`listener`]: who may ask; [`table`]: numbers with labels
-//! - [`safety`], [`exposure`], [`engines`], [`members`], [`peers`], [`certificates`], [`process`], [`runs`]: what is told
+//! Values are collected on each scrape. Cluster-wide metrics (stripes, objects, drives, nodes) come from the repair
+//! coordinator, so every node reports the same values: aggregate them with `max`, not `sum`. Traffic, drive engine and
+//! `process_*` metrics are per process. `docs/operations/metrics.md` lists every metric.
 
-pub mod capacity;
-pub mod certificates;
-pub mod degraded;
-pub mod engines;
-pub mod jobs;
+mod capacity;
+mod certificates;
+mod degraded;
+mod engines;
+mod jobs;
 pub mod listener;
-pub mod lsm;
-pub mod members;
-pub mod peers;
-pub mod process;
-pub mod safety;
-pub mod table;
+mod lsm;
+mod members;
+mod peers;
+mod process;
+mod safety;
+mod table;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,11 +29,11 @@ use crate::admin::Admin;
 use crate::admin::raft;
 use crate::admin::status::Status;
 
-/// How long the node that counts may take to answer. Whoever scrapes waits for ten seconds as a rule, and must hear what is
-/// wrong when most is.
+/// Timeout for the cluster status. Prometheus gives up after ten seconds by default, and the other metrics matter most
+/// when the status is slow.
 const STATUS_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Tells metrics.
+/// Collects the metrics of this process.
 #[derive(Debug, Clone)]
 pub struct Metrics {
     admin: Arc<Admin>,
@@ -44,41 +41,45 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Of this process.
     pub fn new(admin: Arc<Admin>, gateway: Gateway) -> Self {
         Self { admin, gateway }
     }
 
-    /// All of them, in the text format of OpenMetrics, which Prometheus reads.
+    /// Collects all metrics in the OpenMetrics text format.
     pub async fn text(&self) -> String {
         let mut registry = Registry::default();
         process::register(&mut registry);
         let cairn = registry.sub_registry_with_prefix("cairn");
         self.gateway.traffic().register(cairn);
         let ready = self.gateway.ready().await.is_ok();
-        table::number(cairn, "ready", "Whether requests can be answered", u64::from(ready));
-        let status = if ready { self.status().await } else { Err("nothing can be read now".to_owned()) };
-        // Without it nothing is said of the data: a number that nobody counted would be believed.
-        table::number(cairn, "status_known", "Whether the node that counts has answered", u64::from(status.is_ok()));
+        table::number(cairn, "ready", "Whether this node is ready to serve requests", u64::from(ready));
+        let status = if ready { self.status().await } else { Err("the node is not ready".to_owned()) };
+        // Without a status, omit the cluster-wide metrics: zeros would be mistaken for measurements.
+        table::number(
+            cairn,
+            "status_known",
+            "Whether the cluster status was available for this scrape",
+            u64::from(status.is_ok()),
+        );
         match status {
             Ok(status) => {
                 safety::register(cairn, &status);
                 let help = "Access keys that cannot be decrypted with the cluster secret";
                 table::number(cairn, "access_keys_undecryptable", help, status.undecryptable_access_keys);
             }
-            Err(error) => tracing::debug!(error, "metrics without a status"),
+            Err(error) => tracing::debug!(error, "omitting the cluster status from the metrics"),
         }
         engines::register(cairn, &self.admin.engines());
         capacity::register_reserves(cairn, &self.admin.own.opened());
-        table::total(cairn, "disk_syncs", "Times that a file or a directory was synced to its disk", real::syncs());
-        crate::metrics::lsm::register(cairn, &self.admin.node.status());
+        table::total(cairn, "disk_syncs", "Syncs of files and directories", real::syncs());
+        lsm::register(cairn, &self.admin.node.status());
         members::register(cairn, &raft::look(&self.admin.node).members);
         certificates::register(cairn, self.admin.certificates.ends(), self.admin.clock.wall());
         if let Some(outlook) = &self.admin.outlook {
             peers::register(cairn, outlook.answered.counts());
         }
         let mut text = String::new();
-        encode(&mut text, &registry).expect("a string takes whatever is written to it");
+        encode(&mut text, &registry).expect("writing to a string cannot fail");
         text
     }
 
@@ -87,7 +88,7 @@ impl Metrics {
         answered.unwrap_or_else(|_| Err(format!("no status within {} s", STATUS_PATIENCE.as_secs())))
     }
 
-    /// Whether requests can be answered, and if not, why, for whoever may send some by the answer.
+    /// The result of a load balancer's readiness probe.
     pub async fn tell_ready(&self) -> Result<(), String> {
         self.gateway.tell_ready().await
     }

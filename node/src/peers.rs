@@ -1,26 +1,23 @@
-//! What ties this process to the other nodes: connections, who is alive, Raft's messages, drives across the network.
+//! Communication with the other nodes: connections, failure detection, Raft messages and remote drives. A standalone
+//! server uses none of it.
 //!
 //! ```text
-//! listener: chunks of this node's drives | Raft's calls | gossip | enlisting
-//! pool: to everybody who was heard of    -> RemoteDrive, RaftPeers, enlistment
+//! inbound (listener): local chunks | Raft | gossip | control RPCs
+//! outbound (pool):    remote drives | Raft | gossip | control RPCs
 //! ```
 //!
-//! - [`raft_calls`]: the metadata's way to its peers
-//! - [`control`]: what else nodes ask of each other; [`enlistment`]: how a node gets its part in the log; [`telling`]: how safe
-//!   the data is; [`damage`]: what is to be rebuilt; [`waiting`]: how long clients wait; [`introduction`]: who is there; [`doorkeeper`]: who is let in; [`leaving`]: a node that stops
-//! - [`remote_drives`]: the drives of others among our own
-//! - [`steward`]: who votes
-//!
-//! A process that is alone has none of this.
+//! `rpc` lists the control RPCs. Each has its client and its server in one file.
 
-pub mod damage_report;
-pub mod latency_report;
-pub mod leave;
-pub mod node_info;
+pub(crate) mod certificates;
+mod leave;
+pub(crate) mod node_info;
 pub mod raft_transport;
-pub mod registration;
-pub mod remote_drives;
-pub mod rpc;
+pub(crate) mod registration;
+pub(crate) mod remote_drives;
+pub(crate) mod repair;
+pub(crate) mod rpc;
+pub mod secret_manager;
+pub(crate) mod view;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -39,24 +36,22 @@ use cairn_repair::{NodeStanding, Standings};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::admin::status::forwarding::Telling;
-use crate::control::secret_manager::Doorkeeper;
 use crate::peers::leave::Leaving;
 use crate::peers::node_info::Introducing;
 use crate::peers::raft_transport::{RaftCalls, RaftPeers};
 use crate::peers::registration::Enlisting;
-use crate::peers::rpc::Control;
+use crate::peers::rpc::{Control, DeferredService};
+use crate::peers::secret_manager::Doorkeeper;
 
-/// How nodes hear of each other.
+/// How nodes discover each other and detect failures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hearing {
-    /// By gossip.
     Gossip,
-    /// Each from each, in the same order every time: for simulations.
+    /// All-to-all heartbeats in a deterministic order, for simulations.
     Heartbeats,
 }
 
-/// Who hears.
+/// The running membership protocol.
 #[derive(Debug)]
 enum Hearer {
     Gossip(GossipMembership),
@@ -72,60 +67,58 @@ impl Hearer {
     }
 }
 
-/// What ties are made of.
+/// The options of `PeerNetwork::start`.
 #[derive(Debug)]
 pub struct TiesOptions {
-    /// How nodes hear of each other.
     pub hearing: Hearing,
-    /// The cluster.
     pub cluster: ClusterId,
-    /// This node.
     pub node: NodeId,
-    /// Which start of it.
+    /// The number of times that this node has started.
     pub generation: u64,
-    /// Where it listens for other nodes.
+    /// The address on which other nodes reach this one.
     pub listen: SocketAddr,
-    /// Where anybody of the cluster may be.
+    /// Peer addresses of some other nodes.
     pub seeds: Vec<SocketAddr>,
-    /// When silence means what.
+    /// The timeouts of the failure detector.
     pub detection: Detection,
-    /// What it says of itself; its address is filled in.
+    /// What this node announces. The address is set from the listener.
     pub profile: Profile,
-    /// Its own drives, which others may ask for.
+    /// The local drives, which are served to other nodes.
     pub own_drives: Arc<Drives>,
 }
 
-/// The ties of a running process.
+/// The listener, the connection pool and the membership protocol of a node.
 #[derive(Debug)]
 pub struct Ties {
-    /// Connections to others.
+    /// Connections to other nodes.
     pub pool: Arc<Pool>,
-    /// Raft's way to others.
+    /// Sends Raft messages.
     pub peers: Arc<RaftPeers>,
-    /// Raft's calls from others.
+    /// Receives Raft messages.
     pub raft: Arc<RaftCalls>,
-    /// Nodes that ask for their part.
+    /// Serves registration requests.
     pub enlisting: Arc<Enlisting>,
-    /// Nodes that ask how safe the data is.
-    pub telling: Arc<Telling>,
-    /// Whoever asks who is there.
+    /// Serves the requests that the admin API forwards between nodes.
+    pub admin: Arc<DeferredService>,
+    /// Serves the requests of repair.
+    pub repair: Arc<DeferredService>,
+    /// Serves node info requests.
     pub introducing: Arc<Introducing>,
-    /// Where anybody of the cluster may be, as the configuration says.
+    /// The configured seeds, without this node's own address.
     pub seeds: Vec<SocketAddr>,
-    /// Cancelled when this process stops.
+    /// Cancelled at shutdown.
     pub stop: CancellationToken,
-    /// What runs in the background.
     pub tasks: TaskTracker,
     listener: Listener,
     hearer: Hearer,
-    /// As they are heard, those that have said farewell suspect.
+    /// The members, with those that announced their shutdown marked as suspect.
     members: follow::Receiver<Arc<Members>>,
     generation: u64,
     profile: Profile,
 }
 
 impl Ties {
-    /// Listens, and begins to hear of others.
+    /// Starts the listener and the membership protocol.
     pub async fn start(
         options: TiesOptions,
         doorkeeper: Arc<Doorkeeper>,
@@ -134,11 +127,13 @@ impl Ties {
     ) -> anyhow::Result<Self> {
         let keys = doorkeeper.keys();
         let pool = Pool::new(options.node, keys.clone(), network.clone(), entropy.clone());
-        let (raft, enlisting, telling) = (Arc::new(RaftCalls::default()), Enlisting::new(), Telling::new());
+        let (raft, enlisting) = (Arc::new(RaftCalls::default()), Enlisting::new());
+        let (admin, repair) = (Arc::<DeferredService>::default(), Arc::<DeferredService>::default());
         let (introducing, leaving) = (Introducing::new(clock.clone(), network.privacy()), Arc::new(Leaving::default()));
         let control = Control {
             enlisting: enlisting.clone(),
-            telling: telling.clone(),
+            admin: admin.clone(),
+            repair: repair.clone(),
             introducing: introducing.clone(),
             leaving: leaving.clone(),
             doorkeeper,
@@ -195,7 +190,8 @@ impl Ties {
             peers,
             raft,
             enlisting,
-            telling,
+            admin,
+            repair,
             introducing,
             seeds,
             stop,
@@ -208,23 +204,23 @@ impl Ties {
         })
     }
 
-    /// Where it is counted what other nodes ask.
+    /// The counters of inbound requests.
     pub fn meter(&self) -> ListenerMeter {
         self.listener.meter()
     }
 
-    /// Who is alive, told at each change.
+    /// Watches the members and their liveness.
     pub fn members(&self) -> follow::Receiver<Arc<Members>> {
         self.members.clone()
     }
 
-    /// Says to everybody that this node stops, so that nobody waits for it.
+    /// Notifies all peers that this node is shutting down, so that they stop waiting for it.
     pub async fn say_farewell(&self) {
         let members = self.members.borrow().clone();
-        crate::peers::leave::say_farewell(&self.pool, self.generation, &members).await;
+        leave::say_farewell(&self.pool, self.generation, &members).await;
     }
 
-    /// The same in the words of those who look after the drives. Told from now on, for as long as this process runs.
+    /// Watches the liveness of all nodes, in the form that repair uses.
     pub fn standings(&self) -> follow::Receiver<Standings> {
         let mut members = self.members();
         let (told, standings) = follow::follow(standings_of(&members.borrow_and_update(), self.pool.node()));
@@ -237,12 +233,12 @@ impl Ties {
         standings
     }
 
-    /// What this node says of itself.
+    /// What this node announces.
     pub fn profile(&self) -> Profile {
         self.profile.clone()
     }
 
-    /// Everybody who may be asked: those that are alive, and then those that the configuration names.
+    /// The addresses to try for a request to any node: live members first, then seeds.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let members = self.members.borrow().clone();
         let alive = members.with(Standing::Alive).filter_map(|member| Some(member.profile.as_ref()?.address));
@@ -255,13 +251,13 @@ impl Ties {
         addresses
     }
 
-    /// Says under which id this node takes part.
+    /// Announces this node's Raft member id.
     pub fn announce_member(&mut self, member: u64) -> anyhow::Result<()> {
         self.profile.member = Some(member);
         Ok(self.hearer.membership().announce(self.profile.clone())?)
     }
 
-    /// Stops listening and asking. What answered through it must not be needed any more.
+    /// Stops the background tasks and the listener. Call it after everything that uses the network has stopped.
     pub async fn stop(self) {
         self.stop.cancel();
         self.tasks.close();
@@ -273,7 +269,7 @@ impl Ties {
     }
 }
 
-/// What is thought of everybody, this node among them.
+/// The liveness of all nodes, including the local one.
 fn standings_of(members: &Members, me: NodeId) -> Standings {
     let standing = |standing| match standing {
         Standing::Alive => NodeStanding::Alive,
@@ -284,7 +280,7 @@ fn standings_of(members: &Members, me: NodeId) -> Standings {
     others.chain([(me, NodeStanding::Alive)]).collect()
 }
 
-/// How drives say in gossip that they are.
+/// The drive summaries that a node announces in gossip.
 pub fn summaries(drives: &Drives) -> Vec<DriveSummary> {
     let summary = |drive| {
         let health = drives.get(drive).ok()?.health();
@@ -293,5 +289,4 @@ pub fn summaries(drives: &Drives) -> Vec<DriveSummary> {
     drives.ids().into_iter().filter_map(summary).collect()
 }
 
-/// How often a living node is heard of.
 pub const GOSSIP_EVERY: Duration = Duration::from_millis(500);

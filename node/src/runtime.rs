@@ -1,44 +1,37 @@
-//! The roles of one process, started in order and stopped in reverse.
+//! Starts the components of a process in order, and stops them in reverse order.
 //!
 //! ```text
-//! directories (locked) -> drives -> operation log -> rows and Raft -> [form | declare lost] -> repair -> gateway
-//!                           |                          ^
-//!                           +-> ties to other nodes -> part in the log        (a node of a cluster)
+//! lock directories -> open drives -> operation log -> Raft and LSM store -> bootstrap or reconcile drives -> repair -> gateway
+//!                         |                ^
+//!                         +-> peer network +-- member id                    (cluster nodes only)
 //! ```
 //!
-//! A start that finds drives missing declares them lost in the log if it was told so, and registers the fresh ones. Then the
-//! log's roster changes, as it does while the process runs: a drive leaves it only after the log has said so.
+//! Startup registers new drives and, if instructed, declares missing drives lost. A drive leaves the operation log only
+//! after that change is committed.
 //!
-//! - [`core`]: directories, the log on them, the metadata behind it; [`root_key`], [`topology`]: what the log is told at a start
-//! - [`own_drives`]: the drives of this process; [`newcomers`]: those that it takes in while it runs; [`log_drives`]: which of
-//!   them the operation log lies on
-//! - [`part`]: under which id a node takes part in the log; [`member`]: the start of a node of a cluster
-//! - [`left_behind`]: what does not end in time
+//! `node_process` and `server_process` are the main loops of `cairn node` and `cairn server`. `member` starts a cluster
+//! node.
 
 pub mod file_limit;
 pub mod member;
+mod metadata_store;
 pub mod node_process;
-pub mod not_ready;
-pub mod raft_identity;
+mod not_ready;
 pub mod restart;
 pub mod root_key;
 pub mod server_process;
-pub mod shutdown;
+mod shutdown;
 pub mod standalone;
 pub mod startup;
-pub mod storage;
 
-use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_admin_api::api::status::undecryptable_keys_advice;
 use cairn_cluster::Standing;
-use cairn_core::{Clock, Drives, Entropy, Geometry, NodeId};
-use cairn_erasure::CodingPool;
+use cairn_core::{Drives, Geometry, NodeId};
 use cairn_gateway::{Gateway, GatewayConfig, SecretSealer, Surroundings};
-use cairn_journal::{Files, Shell};
-use cairn_lsm::Overlays;
 use cairn_metadata::{Client, MemberStatus, MetadataNode, NodeFailure};
 use cairn_oplog::Orders;
 use cairn_repair::daemon::RepairParts;
@@ -51,72 +44,33 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::admin::status::certificates::Certificates;
-use crate::admin::{Admin, Outlook};
+use crate::admin::Admin;
 use crate::config::cluster_file::ClusterFile;
 use crate::config::credentials::Credentials;
-use crate::config::log_retention::History;
-use crate::config::permissions;
 use crate::drives::dev_layout::Plan;
 use crate::drives::local::OwnDrives;
+use crate::drives::locked::Rooms;
 use crate::drives::log_drives::LogDrives;
 use crate::drives::replacement::Newcomers;
-use crate::drives::topology::Absent;
+use crate::drives::topology::{self, Absent, Beginning};
+use crate::environment::Parts;
 use crate::metrics::Metrics;
 use crate::peers::Ties;
-use crate::peers::latency_report::OtherNodes;
+use crate::peers::certificates::Certificates;
 use crate::peers::registration::Question;
+use crate::peers::repair::{OtherNodes, RepairService};
+use crate::peers::view::Outlook;
+use crate::runtime::metadata_store::{Core, Seat};
 use crate::runtime::root_key::RootKeySources;
 use crate::runtime::shutdown::LeftBehind;
-use crate::runtime::storage::{Core, Rooms, Seat};
 
-/// How long a node of a cluster tries to take its leave before it goes without.
+/// How long a cluster node tries to close its sessions at shutdown.
 const FAREWELL_PATIENCE: Duration = Duration::from_secs(2);
 
-/// How long a node that stops waits until another one leads.
+/// How long a leader that is shutting down waits for the leadership transfer.
 const HAND_OVER_PATIENCE: Duration = Duration::from_secs(3);
 
-/// What an assembly is made on: the machine's own in production, simulated ones in a simulation.
-#[derive(Debug, Clone)]
-pub struct Parts {
-    /// The filesystem.
-    pub files: Arc<dyn Files>,
-    /// Where overlays of rows come from.
-    pub overlays: Arc<dyn Overlays>,
-    /// Drives keep their indexes of chunks in sled, each with a cache of so many MiB. In memory where none is said.
-    pub index_cache_mib: Option<NonZeroU16>,
-    /// Time.
-    pub clock: Arc<dyn Clock>,
-    /// Randomness.
-    pub entropy: Arc<dyn Entropy>,
-    /// Threads, or tasks in a simulation.
-    pub shell: Shell,
-    /// How much of the log is kept.
-    pub history: History,
-}
-
-impl Parts {
-    /// Where coding runs.
-    fn pool(&self) -> CodingPool {
-        match self.shell {
-            Shell::Thread => CodingPool::per_core(),
-            Shell::Task => CodingPool::inline(),
-        }
-    }
-}
-
-/// What a process that is alone is told about its drives.
-#[derive(Debug, Clone)]
-pub struct Beginning {
-    /// Whether the cluster exists, so that an empty log would be a lost one.
-    pub formed: bool,
-    /// What becomes of drives that the log knows and that are not here.
-    pub absent: Absent,
-    /// What a person has said about drives that never come back.
-    pub orders: Orders,
-}
-
-/// A running process with its roles.
+/// The running components of one process.
 #[derive(Debug)]
 pub struct Assembly {
     core: Core,
@@ -132,11 +86,11 @@ pub struct Assembly {
     credentials: Credentials,
     notices: Vec<String>,
     standard: Geometry,
-    /// What this node asked to get its part in the log, where it is not alone.
+    /// The request that checks this node's membership. `None` on a standalone server.
     question: Option<Question>,
 }
 
-/// The task that keeps the log on the drives that it should lie on.
+/// The task that reconciles the drives of the operation log.
 #[derive(Debug)]
 struct Keeping {
     stop: CancellationToken,
@@ -152,40 +106,38 @@ impl Keeping {
     async fn stop(self) {
         self.stop.cancel();
         if let Err(error) = self.task.await {
-            tracing::error!(%error, "whoever kept the log's drives did not end by itself");
+            tracing::error!(%error, "the log drive reconciler failed");
         }
     }
 }
 
-/// What the roles of a process stand on, once the log is ready.
+/// What repair and the gateway are built on, available once the metadata is ready.
 struct Ground {
     core: Core,
     own: Arc<OwnDrives>,
     log_drives: Arc<LogDrives>,
-    /// All drives that can be reached, its own among them.
+    /// All drives, local and remote.
     drives: Arc<Drives>,
     ties: Option<Ties>,
     intake: Intake,
-    /// Who else there is, where there can be anybody.
+    /// `None` on a standalone server.
     outlook: Option<Outlook>,
     client: Client,
     credentials: Credentials,
     notices: Vec<String>,
 }
 
-/// Whether fresh drives are taken in while the process runs.
+/// Whether and how drives can be added while the process runs.
 enum Intake {
-    /// None: no data lies here.
+    /// The node has no storage role.
     Closed,
-    /// By a machine that is alone.
     Alone,
-    /// By a node of a cluster.
+    /// A cluster node, which stores its member record on each new drive.
     OfNode(Enlistment),
 }
 
 impl Assembly {
-    /// Starts every role of a process that is alone, on what the plan says. What the plan does not allow has been refused
-    /// before. Drives that are missing are declared lost.
+    /// Starts the single process of `cairn dev` according to `plan`. Missing drives are declared lost.
     pub fn start<'a>(
         parts: Parts,
         dir: &'a Path,
@@ -212,7 +164,7 @@ impl Assembly {
         Self::alone(parts, rooms, beginning, root_key, repair, gateway).await
     }
 
-    /// Starts every role of a process that is alone, on directories that are open.
+    /// Starts a standalone server on locked directories.
     pub async fn alone(
         parts: Parts,
         rooms: Rooms,
@@ -231,13 +183,13 @@ impl Assembly {
         if beginning.orders.accept_loss && core.node.covered().is_none() {
             cairn_repair::quarantine::suspect_rollback(&client).await?;
         }
-        let changes = crate::drives::topology::settle(&client, &rooms, &beginning).await?;
-        crate::drives::topology::record_location(&client, &rooms, None).await;
+        let changes = topology::settle(&client, &rooms, &beginning).await?;
+        topology::record_location(&client, &rooms, None).await;
         rooms.mark_formed()?;
         let log_drives = log_drives(&rooms, &core, &client, None);
         let mut notices = changes.notices;
         match core.node.covered() {
-            Some(covered) => notices.push(format!("reads are served, and {covered}")),
+            Some(covered) => notices.push(format!("serving reads only: {covered}")),
             None => notices.extend(log_drives.settle().await.err().map(|error| error.to_string())),
         }
         let most = if beginning.orders.accept_loss {
@@ -253,7 +205,7 @@ impl Assembly {
         Self::roles(&parts, &rooms, ground, Some(repair), gateway).await
     }
 
-    /// Starts what stands on the log: repair, where it is wanted, and what serves S3.
+    /// Starts repair, if it is configured, the admin API and the gateway.
     async fn roles(
         parts: &Parts,
         rooms: &Rooms,
@@ -267,9 +219,9 @@ impl Assembly {
         let pace = Pace::new(parts.clock.clone());
         own.start_scrubs(parts, &damage);
         let standings = ties.as_ref().map(Ties::standings);
-        // Where nothing can be written nothing can be mended.
+        // Repair cannot run while the metadata is read-only.
         let writable = core.node.covered().is_none();
-        let elsewhere = outlook.as_ref().map(|outlook| OtherNodes::of(outlook) as Arc<dyn Elsewhere>);
+        let elsewhere = outlook.as_ref().map(|outlook| OtherNodes::new(outlook) as Arc<dyn Elsewhere>);
         let reporting = ReportingParts {
             client: client.clone(),
             drives: drives.clone(),
@@ -310,7 +262,8 @@ impl Assembly {
         let certificates =
             Certificates { s3: gateway.tls.clone(), nodes: outlook.as_ref().map(|outlook| outlook.pool.clone()) };
         let sealer = SecretSealer::new(rooms.secret().expose());
-        notices.extend(permissions::undecryptable_keys_advice(sealer.count_undecryptable(&client.read_stale())?));
+        notices.extend(undecryptable_keys_advice(sealer.count_undecryptable(&client.read_stale())?));
+        let repair_service = RepairService { meter: meter.clone(), pace: pace.clone(), damage: damage.clone() };
         let admin = Arc::new(Admin {
             certificates: certificates.clone(),
             newcomers,
@@ -328,7 +281,8 @@ impl Assembly {
             outlook,
         });
         if let Some(ties) = &ties {
-            ties.telling.serve(admin.clone());
+            ties.admin.set(admin.clone());
+            ties.repair.set(Arc::new(repair_service));
             ties.introducing.show(certificates, drives.clone(), own.clone());
             ties.introducing.be_ready(true);
         }
@@ -344,10 +298,10 @@ impl Assembly {
             clock: parts.clock.clone(),
             entropy: parts.entropy.clone(),
         };
-        let connections_max = crate::runtime::file_limit::connections_max(gateway.connections_max);
+        let connections_max = file_limit::connections_max(gateway.connections_max);
         let gateway = Gateway::new(GatewayConfig { connections_max, ..gateway }, surroundings)?;
         pace.give_way_to(gateway.traffic().foreground().clone());
-        let standard = crate::drives::topology::standard(&client).await?;
+        let standard = topology::standard(&client).await?;
         let keeping = writable.then(|| Keeping::start(log_drives, own.clone()));
         Ok(Self {
             core,
@@ -367,39 +321,38 @@ impl Assembly {
         })
     }
 
-    /// Serves S3 on a socket, in the background.
+    /// Serves S3 on `listener` in the background.
     pub fn serve(&self, listener: TcpListener) -> Serving {
         let (gateway, stop) = (self.gateway.clone(), CancellationToken::new());
         let task = tokio::spawn(gateway.serve(listener, stop.clone().cancelled_owned()));
         Serving { gateway, stop, task }
     }
 
-    /// What serves S3.
     pub fn gateway(&self) -> &Gateway {
         &self.gateway
     }
 
-    /// What Prometheus is told of this process.
+    /// The metrics collector of this process.
     pub fn metrics(&self) -> Metrics {
         Metrics::new(self.admin.clone(), self.gateway.clone())
     }
 
-    /// What the repair daemon found and did.
+    /// The redundancy status and the progress of repair.
     pub fn meter(&self) -> &Meter {
         &self.meter
     }
 
-    /// The metadata, under the gateway's session.
+    /// The metadata client, with the gateway's session.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// The log and the rows of this process: how they are doing.
+    /// The local Raft member.
     pub fn metadata(&self) -> &MetadataNode {
         &self.core.node
     }
 
-    /// The drives that it reaches.
+    /// All drives, local and remote.
     pub fn drives(&self) -> &Drives {
         &self.admin.drives
     }
@@ -409,43 +362,43 @@ impl Assembly {
         self.ties.as_ref().map(Ties::members)
     }
 
-    /// Which node this is.
     pub fn node(&self) -> NodeId {
         self.core.identity.node
     }
 
-    /// The root key.
     pub fn credentials(&self) -> &Credentials {
         &self.credentials
     }
 
-    /// What a person should know of this start.
+    /// Messages for the operator from this start.
     pub fn notices(&self) -> &[String] {
         &self.notices
     }
 
-    /// What STANDARD is.
+    /// The geometry of the STANDARD profile.
     pub fn standard(&self) -> Geometry {
         self.standard
     }
 
-    /// How many drives this process has.
     pub fn drive_count(&self) -> usize {
         self.own.count()
     }
 
-    /// The directories of drives that were taken in since the start, which the list of the next start lacks.
+    /// The directories of drives added since startup, which are not in the configuration yet.
     pub fn taken_in(&self) -> Vec<PathBuf> {
         self.own.taken_in().iter().map(|drive| drive.dir().path().to_owned()).collect()
     }
 
-    /// Waits until something fails that only a restart mends.
+    /// Waits for a failure that requires a restart.
     pub async fn failed(&self) -> NodeFailure {
         self.core.node.failed().await
     }
 
-    /// Ends what serves S3; how many connections had to be cut. A process that `ends` says so first, to balancers and to other nodes, and leaves
-    /// them time to notice until it is `hurried`. Before another start nobody is told: whoever connects waits for that.
+    /// Stops serving S3 and returns the number of connections that had to be closed forcibly.
+    ///
+    /// If the process is `exiting`, it first reports itself as not ready and gives load balancers time to notice, until
+    /// `interrupt` completes. Before an in-process restart there is no such delay, and new connections wait in the
+    /// listen queue.
     pub async fn take_leave(&self, serving: Option<Serving>, ends: bool, hurried: impl Future<Output = ()>) -> usize {
         if ends {
             self.gateway.take_leave();
@@ -459,8 +412,8 @@ impl Assembly {
         }
     }
 
-    /// Hands the lead of the log to another voter, if this process has it, so that nobody has to wait for an election when it stops.
-    /// Where that does not come about in time there is an election.
+    /// Transfers leadership to another voter if this node is the leader, to avoid an election timeout. If the transfer
+    /// fails, the other voters hold an election.
     async fn hand_over(&self) {
         let Some(ties) = &self.ties else { return };
         ties.introducing.be_ready(false);
@@ -474,11 +427,12 @@ impl Assembly {
         };
         let Some(next) = status.members.iter().filter(fit).max_by_key(|member| member.matched) else { return };
         if let Err(error) = self.core.node.hand_lead(next.member, HAND_OVER_PATIENCE).await {
-            tracing::info!(%error, to = next.member, "the lead was not handed over: the others elect");
+            tracing::info!(%error, to = next.member, "leadership transfer failed; the other voters will hold an election");
         }
     }
 
-    /// Stops every role, in reverse, each after what it had begun. What does not end in time is [left behind](LeftBehind).
+    /// Stops the components in reverse order, letting each finish its work. A component that exceeds its timeout is
+    /// abandoned.
     pub async fn stop(self) -> anyhow::Result<()> {
         let Self { core, own, keeping, ties, reporting, repair, client, gateway, admin, .. } = self;
         let mut left = LeftBehind::nothing();
@@ -487,11 +441,11 @@ impl Assembly {
         }
         drop((gateway, admin));
         if let Some(keeping) = keeping {
-            left.unless("whoever keeps the log's drives", keeping.stop()).await;
+            left.unless("the log drive reconciler", keeping.stop()).await;
         }
         let ending = async {
             if let Some(reporting) = reporting {
-                left.unless("reports of damage", reporting.stop()).await;
+                left.unless("the damage reporter", reporting.stop()).await;
             }
             if let Some(repair) = repair {
                 left.unless("the repair daemon", repair.stop()).await;
@@ -501,23 +455,30 @@ impl Assembly {
         if ties.is_none() {
             ending.await;
         } else if tokio::time::timeout(FAREWELL_PATIENCE, ending).await.is_err() {
-            // Sessions end in the log, which needs a majority; where all nodes stop at once there is none in the end.
-            tracing::info!("nobody takes this node's leave: its sessions end by themselves");
+            // Closing a session needs a quorum, which is lost when all nodes stop at once.
+            tracing::info!("could not close this node's sessions; they will expire");
         }
         let stopped = left.unless("the metadata", core.stop()).await;
-        // Until here others could be asked, and could ask.
+        // The peer network stops last, because the components above use it.
         if let Some(ties) = ties {
-            left.unless("the ties to other nodes", ties.stop()).await;
+            left.unless("the peer network", ties.stop()).await;
         }
-        // What failed first is the cause of the rest, and keeps no drive from being closed.
+        // Close the drives even after an error. The first error is reported, because it probably caused the later ones.
         let own = left.unless("the drives", own.close()).await;
         left.verdict(stopped.unwrap_or(Ok(())).and(own.unwrap_or(Ok(()))))
     }
 }
 
-/// The log's drives among those of a process.
+/// Creates the reconciler for the local drives that can hold this member's log.
 fn log_drives(rooms: &Rooms, core: &Core, client: &Client, parity_least: Option<u8>) -> Arc<LogDrives> {
-    let log_drives = LogDrives::new(core, client.clone(), parity_least);
+    let log_drives = LogDrives::new(
+        core.log.clone(),
+        core.node.clone(),
+        core.reserves.clone(),
+        rooms.node(),
+        client.clone(),
+        parity_least,
+    );
     let takes_part = |dir: &&Arc<DriveDir>| !core.foreign.contains(&dir.identity().drive);
     rooms.dirs().iter().filter(takes_part).for_each(|dir| log_drives.add(dir));
     Arc::new(log_drives)
@@ -532,8 +493,8 @@ pub struct Serving {
 }
 
 impl Serving {
-    /// Takes no more connections once balancers have noticed, or it is `hurried`, and lets running requests finish, within the gateway's bounds;
-    /// how many were cut.
+    /// Stops accepting connections after the shutdown delay or `interrupt`, and waits a bounded time for running
+    /// requests. Returns the number of connections closed forcibly.
     async fn stop(self, hurried: impl Future<Output = ()>) -> usize {
         let Self { gateway, stop, mut task } = self;
         stop.cancel();
@@ -545,7 +506,7 @@ impl Serving {
             }
         };
         ended.unwrap_or_else(|error| {
-            tracing::error!(%error, "the gateway did not end by itself");
+            tracing::error!(%error, "the gateway task failed");
             0
         })
     }

@@ -126,13 +126,13 @@ pub fn config(options: &SetupOptions, drives: Vec<PathBuf>, seeds: Vec<SocketAdd
         zone: options.zone.clone(),
         roles: Role::ALL.into(),
         signature_v2: true,
-        overlay: None,
+        memtable_dir: None,
         index_cache_mib: None,
         master_keys: None,
         // Commands on this machine find the node's endpoint and the root key in the same directory.
-        told_in: Some(PathBuf::from(".")),
-        history: History::default(),
-        patience: Patience::default(),
+        state: Some(PathBuf::from(".")),
+        log_retention: History::default(),
+        timeouts: Patience::default(),
     })
 }
 

@@ -1,12 +1,13 @@
-//! `cairn dev --processes N`: a cluster of real node processes on this machine, one drive each. This process only starts
-//! them, tells where they are, and ends them.
+//! `cairn dev --processes N`: a cluster of node processes on this machine, with one drive each. This process only
+//! starts them, prints their addresses and stops them.
 //!
 //! ```text
-//! DIR/cluster.json      which cluster, and its secret     DIR/nodes.json      who runs: id, pid, address
-//! DIR/credentials.json  the root key                      DIR/node-1/node.toml, drive-1/, overlay/ ...
-//! DIR/master.keys       what seals the keys of objects
+//! DIR/cluster.json      cluster id and secret     DIR/nodes.json    id, pid and address of each running node
+//! DIR/credentials.json  root key                  DIR/node-1/       node.toml and drive-1/
+//! DIR/master.keys       master keys
 //! ```
-//! Each node writes itself into `nodes.json` when it serves, so that the file is true after a restart by hand, too.
+//!
+//! Each node adds itself to `nodes.json` when it is ready, so the file stays correct after a manual restart.
 
 mod layout;
 mod ports;
@@ -37,33 +38,32 @@ use cairn_node::config::state_dir::{RunningNode, nodes_path, read_nodes, write_n
 
 pub use layout::{LayoutError, formed_with};
 
-/// How long the nodes may take until all of them serve. They elect, are sent the log and answer each other; two cores may
-/// have other things to do.
+/// Timeout for all nodes to become ready. It allows for an election and log replication on a busy machine.
 const START_PATIENCE: Duration = Duration::from_secs(120);
 
-/// How long it is waited, once they serve, until as many vote as can.
+/// How long to wait afterwards for the target number of voters.
 const VOTERS_PATIENCE: Duration = Duration::from_secs(60);
 
-/// How long a node may take to end before it is made to.
+/// How long a node may take to exit before it is killed.
 const STOP_PATIENCE: Duration = Duration::from_secs(30);
 
-/// How often it is looked whether a process that is nobody's child here has ended.
+/// How often to check whether a process has exited.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// A node process that was started here.
+/// A child process that runs a node.
 struct Running {
     number: u16,
     child: Child,
-    /// When this is dropped the node ends, however this process ended.
+    /// The node exits when this pipe closes, even if this process is killed.
     _input: ChildStdin,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-/// Runs until it is told to end, or every node has.
+/// Runs until a shutdown signal.
 pub async fn run(args: DevArgs, processes: u16) -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let layout = Layout::settle(&args.dir, processes, args.listen, (!args.no_signature_v2, args.history))?;
+    let layout = Layout::settle(&args.dir, processes, args.listen, (!args.no_signature_v2, args.log_retention))?;
     let mut ended = tokio::select! {
         biased;
         _ = interrupt.recv() => return Ok(()),
@@ -78,15 +78,15 @@ pub async fn run(args: DevArgs, processes: u16) -> anyhow::Result<()> {
             Some((number, status)) = ended.next() => {
                 let place = layout.node(number);
                 let how = status.map_or_else(|error| error.to_string(), |status| status.to_string());
-                output::println(format_args!("node-{number} has ended ({how}); start it again with:\n  {}", place.command()));
+                output::println(format_args!("node-{number} has exited ({how}); start it again with:\n  {}", place.command()));
             }
         }
     }
-    output::notice("ending the nodes");
+    output::notice("stopping the nodes");
     stop(&args.dir, &layout).await
 }
 
-/// Children that were started, each until it has ended.
+/// Yields each child when it exits.
 type Ended = FuturesUnordered<BoxFuture<'static, (u16, io::Result<ExitStatus>)>>;
 
 async fn start(dir: &Path, layout: &Layout) -> anyhow::Result<Ended> {
@@ -95,10 +95,12 @@ async fn start(dir: &Path, layout: &Layout) -> anyhow::Result<Ended> {
     for place in layout.nodes() {
         running.push(spawn(place, layout)?);
     }
-    // All at once: none of them serves before a majority is there.
+    // Wait for all nodes concurrently: none is ready before there is a quorum.
     let serving = running.iter_mut().map(serves);
     let all = futures::future::try_join_all(serving);
-    tokio::time::timeout(START_PATIENCE, all).await.context("not every node serves yet: see what they say above")??;
+    tokio::time::timeout(START_PATIENCE, all)
+        .await
+        .context("timed out waiting for the nodes to start; see their messages above")??;
     let status = wait_for_voters(dir).await?;
     output::println(greeting(dir, layout, &read_nodes(dir)?, &status));
     let ended = Ended::new();
@@ -109,7 +111,7 @@ async fn start(dir: &Path, layout: &Layout) -> anyhow::Result<Ended> {
 }
 
 fn spawn(place: &NodePlace, layout: &Layout) -> anyhow::Result<Running> {
-    let program = std::env::current_exe().context("this program's own path")?;
+    let program = std::env::current_exe().context("cannot determine the path of this program")?;
     let mut command = Command::new(program);
     command.arg("node").arg("--config").arg(&place.config).arg("--exit-on-stdin-close");
     if layout.forms(place) {
@@ -117,26 +119,26 @@ fn spawn(place: &NodePlace, layout: &Layout) -> anyhow::Result<Running> {
         command.env("CAIRN_ROOT_ACCESS_KEY", &layout.credentials().access_key);
         command.env("CAIRN_ROOT_SECRET_KEY", &layout.credentials().secret_key);
     }
-    // In a group of its own: Ctrl-C is for this process, which ends the others in order.
+    // Use a separate process group, so that Ctrl-C reaches only this process, which then stops the nodes.
     command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-    let mut child = command.spawn().with_context(|| format!("node-{} could not be started", place.number))?;
-    let input = child.stdin.take().context("a node's input is piped")?;
-    let lines = BufReader::new(child.stdout.take().context("a node's output is piped")?).lines();
+    let mut child = command.spawn().with_context(|| format!("cannot start node-{}", place.number))?;
+    let input = child.stdin.take().context("the node's standard input is not a pipe")?;
+    let lines = BufReader::new(child.stdout.take().context("the node's standard output is not a pipe")?).lines();
     Ok(Running { number: place.number, child, _input: input, lines })
 }
 
-/// Waits until a node says that it serves.
+/// Waits for the line that a node prints when it is ready.
 async fn serves(node: &mut Running) -> anyhow::Result<()> {
     match node.lines.next_line().await {
         Ok(Some(_)) => Ok(()),
         Ok(None) | Err(_) => {
             let status = node.child.wait().await?;
-            anyhow::bail!("node-{} did not start: it ended with {status}", node.number)
+            anyhow::bail!("node-{} did not start: it exited with {status}", node.number)
         }
     }
 }
 
-/// Reads what a node says until it has ended, so that it never waits for a full pipe.
+/// Forwards a node's output until it exits, so that it never blocks on a full pipe.
 async fn follow(mut node: Running) -> (u16, io::Result<ExitStatus>) {
     while let Ok(Some(line)) = node.lines.next_line().await {
         output::println(format_args!("node-{}: {line}", node.number));
@@ -144,10 +146,10 @@ async fn follow(mut node: Running) -> (u16, io::Result<ExitStatus>) {
     (node.number, node.child.wait().await)
 }
 
-/// Waits until as many nodes vote as can, and says how everything is.
+/// Waits until the cluster has its target number of voters, and returns its status.
 async fn wait_for_voters(dir: &Path) -> anyhow::Result<ClusterStatus> {
     let clock = SystemClock::start();
-    let credentials = Credentials::read(dir)?.context("the root key was written before the nodes were started")?;
+    let credentials = Credentials::read(dir)?.context("credentials.json is missing")?;
     let nodes = read_nodes(dir)?;
     let target = |node: &RunningNode| Target {
         endpoint: node.s3.clone(),
@@ -159,7 +161,7 @@ async fn wait_for_voters(dir: &Path) -> anyhow::Result<ClusterStatus> {
     let until = tokio::time::Instant::now() + VOTERS_PATIENCE;
     loop {
         let status = client.call(endpoints::GET_STATUS, &Empty {}).await?;
-        // How many should vote follows from how many have been heard of.
+        // The target depends on how many nodes gossip has discovered.
         let heard = status.nodes.iter().filter(|node| node.is_alive() && node.member.is_some()).count();
         let seated = heard >= nodes.len() && status.metadata.voters >= status.metadata.voters_target;
         if seated || tokio::time::Instant::now() >= until {
@@ -171,7 +173,7 @@ async fn wait_for_voters(dir: &Path) -> anyhow::Result<ClusterStatus> {
 
 fn greeting(dir: &Path, layout: &Layout, nodes: &[RunningNode], status: &ClusterStatus) -> String {
     let mut lines = vec![format!(
-        "Cairn {}: {} node processes serve S3 (data is {}, {} of the nodes vote)",
+        "Cairn {}: {} node processes serve S3 (erasure coding {}, {} voters)",
         env!("CARGO_PKG_VERSION"),
         nodes.len(),
         status.standard,
@@ -184,19 +186,16 @@ fn greeting(dir: &Path, layout: &Layout, nodes: &[RunningNode], status: &Cluster
         let name = format!("node-{}", place.number);
         lines.push(format!("{name:<9}{:<18}{:>9}   {:<24}{}", node.id, node.pid, node.s3, place.command()));
     }
-    let key = Credentials::path_in(dir);
-    let json =
-        |name: &str| format!("$(python3 -c 'import json; print(json.load(open(\"{}\"))[\"{name}\"])')", key.display());
     lines.push(String::new());
-    lines.push(format!("export AWS_ACCESS_KEY_ID={} AWS_SECRET_ACCESS_KEY={}", json("access_key"), json("secret_key")));
+    lines.push(format!("eval \"$(cairn env --dir {})\"", dir.display()));
     lines.push(format!("aws --endpoint-url http://{} --region us-east-1 s3 mb s3://stones", layout.node(1).s3));
     lines.push(String::new());
-    lines.push(format!("The same table is in {}. Ctrl-C ends all of them.", nodes_path(dir).display()));
-    lines.push(format!("`cairn status --dir {}` says whether the data is safe.", dir.display()));
+    lines.push(format!("The nodes are also listed in {}. Press Ctrl-C to stop them.", nodes_path(dir).display()));
+    lines.push(format!("Run `cairn status --dir {}` to check redundancy.", dir.display()));
     lines.join("\n")
 }
 
-/// Ends every node of the directory: those started here, and those that a person started again.
+/// Stops every node of the directory, including those that were restarted manually.
 async fn stop(dir: &Path, layout: &Layout) -> anyhow::Result<()> {
     let mut pids: Vec<Pid> = Vec::new();
     for node in read_nodes(dir)? {
@@ -206,29 +205,28 @@ async fn stop(dir: &Path, layout: &Layout) -> anyhow::Result<()> {
     let until = tokio::time::Instant::now() + STOP_PATIENCE;
     while pids.iter().any(|pid| !has_ended(pid.as_raw_nonzero().get().unsigned_abs())) {
         if tokio::time::Instant::now() >= until {
-            output::notice("some nodes do not end by themselves and are killed");
+            output::notice("killing the nodes that did not stop in time");
             signal_all(&pids, Signal::KILL);
             break;
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
-    // The file names running processes; there is none any more.
+    // The file lists running processes, and none is left.
     std::fs::remove_file(nodes_path(dir)).with_context(|| nodes_path(dir).display().to_string())
 }
 
 fn signal_all(pids: &[Pid], signal: Signal) {
     for &pid in pids {
-        // It may end by itself in this very moment.
+        // The process may have just exited.
         if let Err(error) = kill_process(pid, signal) {
-            tracing::debug!(%error, ?pid, "a node had ended before it was told to");
+            tracing::debug!(%error, ?pid, "the node had already exited");
         }
     }
 }
 
-/// Whether a process has ended and given everything back that it held, its addresses among it. One that was not waited for
-/// yet still has its number.
+/// Whether a process has exited and released its resources, including its sockets. A zombie counts as exited.
 pub fn has_ended(pid: u32) -> bool {
-    // The state stands behind the name, which is in brackets and may hold any bytes.
+    // The state follows the program name, which is in parentheses and may contain any bytes.
     let state = std::fs::read(format!("/proc/{pid}/stat")).ok().and_then(|stat| {
         let behind = stat.iter().rposition(|&byte| byte == b')')?;
         stat.get(behind + 2).copied()
@@ -236,8 +234,8 @@ pub fn has_ended(pid: u32) -> bool {
     state.is_none_or(|state| matches!(state, b'Z' | b'X'))
 }
 
-/// The process with this number, if it is a node of this directory: numbers are used again, and somebody else's process is
-/// not ours to end. A process that has ended and was not waited for has no command line.
+/// Returns the pid only if it belongs to a node of this directory, because pids are reused. A zombie has no command
+/// line and is skipped.
 fn own_process(pid: u32, layout: &Layout) -> Option<Pid> {
     let line = std::fs::read(PathBuf::from(format!("/proc/{pid}/cmdline"))).ok()?;
     let ours = line.split(|&byte| byte == 0).any(|argument| {

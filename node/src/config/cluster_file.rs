@@ -1,5 +1,5 @@
-//! Which cluster a node belongs to, as a file: the cluster's id and its secret. The same file goes to every node; whoever
-//! has it is a member. Once the secret with which nodes know each other was changed, that one stands in it, too.
+//! `cluster.json`: the cluster id and the cluster secret. Every node has the same file, and anyone who can read it can
+//! join the cluster. After a rotation it also holds the peer secrets.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -14,73 +14,54 @@ use crate::config::cluster_secret::ClusterSecret;
 use crate::config::key_files;
 use crate::config::peer_secrets::{Fingerprint, Passes};
 
-/// The version of a file without secrets of its own for nodes. Earlier releases read no other.
+/// The format in which the cluster secret is also the peer secret.
 const FORMAT_FIRST: u32 = 1;
 
-/// The newest version.
+/// The format with separate peer secrets.
 const FORMAT_VERSION: u32 = 2;
 
-/// No such file is longer.
 const BYTES_MAX: u64 = 4096;
 
-/// A cluster and its secret.
+/// The contents of `cluster.json`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterFile {
-    /// The cluster.
     pub cluster: ClusterId,
     /// Encrypts the secrets of access keys. `cairn secret rotate` does not change it.
     pub secret: ClusterSecret,
-    /// What makes a process a member of it.
+    /// The secrets that authenticate nodes to each other.
     pub passes: Passes,
 }
 
-/// Why the file cannot be used.
+/// The cluster file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterFileError {
-    /// It cannot be read or written.
+    /// An I/O error.
     #[error("{path}: {source}")]
-    File {
-        /// Which file.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// It is not what it should be.
-    #[error("{path} is not a cluster's file: {what}")]
-    Malformed {
-        /// Which file.
-        path: PathBuf,
-        /// What is wrong.
-        what: String,
-    },
+    File { path: PathBuf, source: std::io::Error },
+    /// The contents are invalid.
+    #[error("{path} is not a valid cluster file: {what}")]
+    Malformed { path: PathBuf, what: String },
     /// A node cannot start without it.
     #[error(
         "{path} is missing. Restore it from a backup, or run `cairn secret renew --token TOKEN` with the output of `cairn node \
          token` on another node. If no node has it any more, see `cairn init --recover`"
     )]
-    Missing {
-        /// Where it should be.
-        path: PathBuf,
-    },
+    Missing { path: PathBuf },
     /// It does not belong to the drives.
     #[error(
         "{path} belongs to cluster {found}, but the drives belong to cluster {expected}. Restore the right file, or move this \
          one away to continue without the existing access keys"
     )]
     OtherCluster {
-        /// Which file.
         path: PathBuf,
         /// The cluster in the file.
         found: ClusterId,
         /// The cluster of the drives.
         expected: ClusterId,
     },
-    /// Others may read it.
-    #[error("{path} can be read by others: it holds the cluster's secret, so run `chmod 600 {path}`")]
-    Open {
-        /// Which file.
-        path: PathBuf,
-    },
+    /// The file's permissions are too broad.
+    #[error("{path} can be read by others and holds the cluster secret: run `chmod 600 {path}`")]
+    Open { path: PathBuf },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -89,10 +70,10 @@ struct Text {
     format: u32,
     cluster: ClusterId,
     secret: String,
-    /// Those with which nodes know each other, the newest first; in version 1 it is the secret.
+    /// The accepted peer secrets, newest first. Absent in format 1, where `secret` is the peer secret.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     node_secrets: Vec<String>,
-    /// Of those that are not accepted any more, what recognises them.
+    /// Handshake keys that recognize peer secrets that are no longer accepted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     retired: Vec<String>,
     /// The fingerprint of `secret`, in version 2. There the handshake no longer proves `secret`, and a node with a damaged one
@@ -108,24 +89,24 @@ impl Drop for Text {
     }
 }
 
-/// 32 bytes in hexadecimal.
+/// Decodes 32 bytes from hexadecimal.
 fn bytes_of(text: &str) -> Option<[u8; 32]> {
     let mut bytes = [0; 32];
     hex::decode_to_slice(text, &mut bytes).ok().map(|()| bytes)
 }
 
 impl ClusterFile {
-    /// Draws a cluster that does not exist yet.
+    /// Generates the id and the secret of a new cluster.
     pub fn draw(entropy: &dyn Entropy) -> Self {
         Self::begin(ClusterId(entropy.next_u128()), ClusterSecret::draw(entropy))
     }
 
-    /// That of a cluster whose secret was never changed.
+    /// The file of a cluster whose peer secret has never been rotated.
     pub fn begin(cluster: ClusterId, secret: ClusterSecret) -> Self {
         Self { cluster, passes: Passes::first(&secret), secret }
     }
 
-    /// Reads it if it exists. A dangling symbolic link is an error, because its target may only be unmounted.
+    /// Reads the file if it exists. A dangling symbolic link is an error, because its target may only be unmounted.
     pub fn read_if_present(path: &Path) -> Result<Option<Self>, ClusterFileError> {
         match path.symlink_metadata() {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -133,24 +114,23 @@ impl ClusterFile {
         }
     }
 
-    /// Reads it.
     pub fn read(path: &Path) -> Result<Self, ClusterFileError> {
         let failed = |source| ClusterFileError::File { path: path.to_owned(), source };
         let malformed = |what: &str| ClusterFileError::Malformed { path: path.to_owned(), what: what.to_owned() };
         let found = fs::metadata(path).map_err(failed)?;
         if found.len() > BYTES_MAX {
-            return Err(malformed("it is too long"));
+            return Err(malformed("the file is too large"));
         }
         if found.permissions().mode() & 0o077 != 0 {
             return Err(ClusterFileError::Open { path: path.to_owned() });
         }
         let mut text = fs::read(path).map_err(failed)?;
-        // serde's own words would repeat what stands there, and the secret stands there.
+        // serde's message could quote the secret, so report only the position.
         let parsed: Result<Text, _> = serde_json::from_slice(&text);
         text.zeroize();
         let parsed = parsed.map_err(|error| malformed(&format!("line {}, column {}", error.line(), error.column())))?;
         if !(FORMAT_FIRST..=FORMAT_VERSION).contains(&parsed.format) {
-            return Err(malformed("it is of another version than this release knows"));
+            return Err(malformed("this release does not support its format version"));
         }
         let unfit = || malformed("a secret is not 32 bytes in hexadecimal");
         let secret = |text: &String| bytes_of(text).map(ClusterSecret::from_bytes).ok_or_else(unfit);
@@ -164,10 +144,10 @@ impl ClusterFile {
         let accepted = parsed.node_secrets.iter().map(secret).collect::<Result<_, _>>()?;
         let retired = parsed.retired.iter().map(|text| bytes_of(text).map(GreetingKey::from_bytes).ok_or_else(unfit));
         let passes = Passes::known(accepted, retired.collect::<Result<_, _>>()?);
-        Ok(Self { passes: passes.ok_or_else(|| malformed("it has too many secrets, or none"))?, ..first })
+        Ok(Self { passes: passes.ok_or_else(|| malformed("it has no node secret, or too many"))?, ..first })
     }
 
-    /// Changes what stands in a file, whole or not at all, and durably. It stays its owner's. Nodes that share a file take turns.
+    /// Updates the file atomically and durably, keeping its owner. A lock serializes nodes that share the file.
     pub fn update(path: &Path, change: impl FnOnce(&mut Self)) -> Result<Self, ClusterFileError> {
         let failed = |source| ClusterFileError::File { path: path.to_owned(), source };
         let dir = path.parent().unwrap_or(path);
@@ -188,16 +168,16 @@ impl ClusterFile {
         Ok(after)
     }
 
-    /// Writes it where nothing stands, for its owner alone, whole or not at all.
+    /// Creates the file atomically, with mode 0600. Fails if it exists.
     pub fn write(&self, path: &Path) -> Result<(), ClusterFileError> {
         let beside = self.write_beside(path)?;
-        // Linking refuses to replace: the secret of a cluster that exists may be stored nowhere else.
+        // Unlike a rename, a link never replaces a file, which might hold the only copy of a cluster's secret.
         let linked = fs::hard_link(&beside, path).and_then(|()| fs::remove_file(&beside));
         let linked = linked.and_then(|()| key_files::sync_parent(path));
         linked.map_err(|source| ClusterFileError::File { path: path.to_owned(), source })
     }
 
-    /// Writes it beside where it is to stand, durably.
+    /// Writes and syncs a temporary file next to `path`.
     fn write_beside(&self, path: &Path) -> Result<PathBuf, ClusterFileError> {
         let failed = |source| ClusterFileError::File { path: path.to_owned(), source };
         let first = self.passes == Passes::first(&self.secret);
@@ -230,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_survives_its_file_and_is_never_replaced() {
+    fn file_round_trips_and_is_never_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("cluster.json");
         let cluster = ClusterFile::draw(&*SeededEntropy::new(3));
@@ -241,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_secret_stands_beside_the_first_and_survives_its_file() {
+    fn rotated_peer_secret_round_trips_with_the_cluster_secret() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("cluster.json");
         let cluster = ClusterFile::draw(&*SeededEntropy::new(3));
@@ -273,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_for_everybodys_eyes_or_of_another_kind_is_refused_without_its_words() {
+    fn readable_or_malformed_file_is_refused_without_quoting_it() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("cluster.json");
         ClusterFile::draw(&*SeededEntropy::new(3)).write(&path).unwrap();

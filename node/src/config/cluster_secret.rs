@@ -6,34 +6,32 @@ use core::fmt;
 use cairn_core::Entropy;
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
-/// How many bytes a secret has.
 pub const SECRET_BYTES: usize = 32;
 
-/// The cluster's secret. It has no text form that a log could print, and is wiped when it is dropped.
+/// The cluster secret. It cannot be printed, and is zeroed when dropped.
 #[derive(Clone, Zeroize, ZeroizeOnDrop)]
 pub struct ClusterSecret([u8; SECRET_BYTES]);
 
 impl ClusterSecret {
-    /// Draws a new one, when a cluster is formed.
+    /// Generates a random secret.
     pub fn draw(entropy: &dyn Entropy) -> Self {
         let mut bytes = [0; SECRET_BYTES];
         entropy.fill(&mut bytes);
         Self(bytes)
     }
 
-    /// One that was given elsewhere, as when a node joins.
     pub fn from_bytes(bytes: [u8; SECRET_BYTES]) -> Self {
         Self(bytes)
     }
 
-    /// The bytes themselves: for deriving keys, never for printing.
+    /// The raw bytes, for key derivation. Never print them.
     pub fn expose(&self) -> &[u8; SECRET_BYTES] {
         &self.0
     }
 }
 
 impl PartialEq for ClusterSecret {
-    /// Takes the same time wherever the two differ, so that a comparison tells nobody how close a guess was.
+    /// Compares in constant time.
     fn eq(&self, other: &Self) -> bool {
         blake3::Hash::from_bytes(self.0) == blake3::Hash::from_bytes(other.0)
     }

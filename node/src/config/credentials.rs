@@ -1,5 +1,6 @@
-//! The root key: drawn at random on the first start, sealed in the log, and written beside the drives for the person who
-//! runs the server. The key in the log takes precedence; the file is used only when the log has none that can be decrypted.
+//! The root key. It is generated at the first start, stored encrypted in the log, and written to `credentials.json` for
+//! the operator. The key in the log takes precedence; the file is used only when the log has none that can be
+//! decrypted.
 
 use std::fs;
 use std::io;
@@ -10,12 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::key_files;
 
-/// An access key with its secret. Debug never shows the secret.
+/// An access key and its secret key. `Debug` omits the secret key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credentials {
-    /// What clients send.
     pub access_key: String,
-    /// What clients sign with.
     pub secret_key: String,
 }
 
@@ -25,58 +24,47 @@ impl std::fmt::Debug for Credentials {
     }
 }
 
-/// Why credentials cannot be used.
+/// The root key cannot be loaded or saved.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsError {
-    /// The environment names one half of a key.
-    #[error("CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY go together: one of them is not set")]
+    /// Only one of the two environment variables is set.
+    #[error("set both CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY, or neither")]
     Half,
-    /// The environment's key is too short or too long.
+    /// A key has an invalid length or character.
     #[error("{name} must have {least} to 128 letters, digits or any of -_.+/=")]
     Unfit {
-        /// Which variable.
         name: &'static str,
-        /// How many characters at least.
+        /// The minimum length.
         least: usize,
     },
     /// The file cannot be read or written.
     #[error("{path}: {source}")]
-    File {
-        /// Which file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// The file is not what it should be.
+    File { path: PathBuf, source: io::Error },
+    /// The file's contents are invalid.
     #[error("{path} is not a credentials file: {what}")]
-    Malformed {
-        /// Which file.
-        path: PathBuf,
-        /// What is wrong.
-        what: String,
-    },
+    Malformed { path: PathBuf, what: String },
 }
 
 const LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 
 impl Credentials {
-    /// Where they are written below a server's directory.
+    /// The path of the file in a state directory.
     pub fn path_in(dir: &Path) -> PathBuf {
         dir.join("credentials.json")
     }
 
-    /// Draws a key of 100 random bits and a secret of 200.
+    /// Generates an access key of 100 random bits and a secret key of 200.
     pub fn draw(entropy: &dyn Entropy) -> Self {
         let text = |length: usize| {
             let mut bytes = vec![0; length];
             entropy.fill(&mut bytes);
-            // 32 letters: five bits of each byte, without bias.
+            // The alphabet has 32 characters, so five bits of each byte select one without bias.
             bytes.into_iter().map(|byte| char::from(LETTERS[usize::from(byte & 31)])).collect::<String>()
         };
         Self { access_key: text(20), secret_key: text(40) }
     }
 
-    /// The key that the environment demands, if it does.
+    /// The root key from the environment, if it is set.
     pub fn from_environment() -> Result<Option<Self>, CredentialsError> {
         let set = |name| std::env::var(name).ok().filter(|value: &String| !value.is_empty());
         match (set("CAIRN_ROOT_ACCESS_KEY"), set("CAIRN_ROOT_SECRET_KEY")) {
@@ -100,7 +88,7 @@ impl Credentials {
         Ok(self)
     }
 
-    /// Reads a server's file; `None` when there is none.
+    /// Reads the file in a state directory, if it exists.
     pub fn read(dir: &Path) -> Result<Option<Self>, CredentialsError> {
         let path = Self::path_in(dir);
         let text = match fs::read(&path) {
@@ -113,7 +101,8 @@ impl Credentials {
             .map_err(|error| CredentialsError::Malformed { path, what: error.to_string() })
     }
 
-    /// The key in a server's file, if there is a usable one. A damaged file does not prevent a start, which rewrites it.
+    /// The key in a state directory, if there is a usable one. A damaged file does not prevent a start, which rewrites
+    /// it.
     pub fn saved_in(dir: &Path) -> Option<Self> {
         Self::read(dir).and_then(|key| key.map(Self::checked).transpose()).unwrap_or_else(|error| {
             tracing::warn!(%error, "ignoring the saved root key");
@@ -121,7 +110,7 @@ impl Credentials {
         })
     }
 
-    /// Writes a server's file, readable by its owner alone; whole or not at all.
+    /// Writes the file atomically, with mode 0600.
     pub fn write(&self, dir: &Path) -> Result<(), CredentialsError> {
         let path = Self::path_in(dir);
         let beside = dir.join(".credentials.json.new");
@@ -145,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn drawn_keys_differ_and_survive_the_file() {
+    fn generated_keys_differ_and_round_trip_through_the_file() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(Credentials::read(dir.path()).unwrap(), None);
         let drawn = Credentials::draw(&SystemEntropy);
@@ -155,18 +144,18 @@ mod tests {
         assert_eq!(Credentials::read(dir.path()).unwrap(), Some(drawn.clone()));
         let mode = fs::metadata(Credentials::path_in(dir.path())).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        assert!(!format!("{drawn:?}").contains(&drawn.secret_key), "a secret never reaches a log");
+        assert!(!format!("{drawn:?}").contains(&drawn.secret_key), "Debug must not show the secret key");
     }
 
     #[test]
-    fn a_file_that_is_none_is_refused() {
+    fn malformed_file_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(Credentials::path_in(dir.path()), b"{}").unwrap();
         assert!(matches!(Credentials::read(dir.path()), Err(CredentialsError::Malformed { .. })));
     }
 
     #[test]
-    fn unfit_keys_are_refused() {
+    fn invalid_keys_are_refused() {
         let key = |access: &str, secret: &str| Credentials { access_key: access.into(), secret_key: secret.into() };
         assert!(key("abc", "12345678").checked().is_ok());
         for unfit in [key("ab", "12345678"), key("a/b", "12345678"), key("abc", "1234567"), key("abc", "1234 5678")] {

@@ -1,12 +1,13 @@
-//! A token to join with: the cluster's file and where some of its nodes are, as one word that can be pasted.
+//! The join token: the cluster file and some seed addresses, encoded as one word.
 //!
 //! ```text
-//! cairn-join-1-  cluster (16)  secret (32)               { 4 address (4) port (2) | 6 address (16) port (2) } ...  check (4)
-//! cairn-join-2-  cluster (16)  secret (32)  node secret (32)  ...
+//! cairn-join-1-  cluster (16)  secret (32)               { 4 address (4) port (2) | 6 address (16) port (2) } ...  checksum (4)
+//! cairn-join-2-  cluster (16)  secret (32)  peer secret (32)  ...
 //! ```
-//! The second form is that of a cluster whose nodes know each other by another secret than the one that encrypts access keys.
-//! Everything behind the last dash is hexadecimal, so that a double click marks all of it. The check finds a token that was copied
-//! in part. `docs/formats/join-token.md` is the same for people.
+//!
+//! Version 2 is used once the peer secret differs from the cluster secret. Everything after the last dash is
+//! hexadecimal, so that a double click selects all of it. The checksum detects a partly copied token. See
+//! `docs/formats/join-token.md`.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -18,45 +19,40 @@ use crate::config::cluster_file::ClusterFile;
 use crate::config::cluster_secret::ClusterSecret;
 use crate::config::peer_secrets::Passes;
 
-/// What a token begins with.
 const HEAD: &str = "cairn-join-1-";
 
-/// And one that holds two secrets.
 const HEAD_OF_TWO: &str = "cairn-join-2-";
 
-/// What those of all versions begin with.
+/// The prefix common to all versions.
 const FAMILY: &str = "cairn-join-";
 
 const CHECK_BYTES: usize = 4;
 
-/// More nodes than this are not named: one that answers knows all others.
+/// A few seeds are enough, because any node that responds knows all the others.
 pub const SEEDS_MAX: usize = 8;
 
-/// What a token holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinToken {
-    /// The cluster and its secret.
     pub cluster: ClusterFile,
-    /// Where some of its nodes listen.
+    /// Peer addresses of some nodes.
     pub seeds: Vec<SocketAddr>,
 }
 
-/// Why a word is no token. It is never repeated: it may hold a secret.
+/// A token cannot be decoded. The messages never quote it, because it may hold a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
-    /// Something else was pasted.
-    #[error("this is no token to join with: `cairn node token` prints one on any node of the cluster")]
+    /// The text is not a token.
+    #[error("this is not a join token: run `cairn node token` on any node of the cluster to print one")]
     Foreign,
-    /// A part is missing, or was changed.
-    #[error("the token is not whole: copy all of the line that `cairn node token` prints")]
+    /// The token is truncated or altered.
+    #[error("the token is incomplete: copy the whole line that `cairn node token` prints")]
     Damaged,
-    /// A later release made it.
-    #[error("the token is of a later release than this one: install that one here")]
+    /// The token has an unknown version.
+    #[error("the token was created by a later release: upgrade this machine first")]
     Newer,
 }
 
 impl JoinToken {
-    /// The word.
     pub fn encode(&self) -> Zeroizing<String> {
         let mut bytes = Zeroizing::new(Vec::with_capacity(80 + SEEDS_MAX * 19 + CHECK_BYTES));
         bytes.extend(self.cluster.cluster.to_bytes());
@@ -86,7 +82,6 @@ impl JoinToken {
         Zeroizing::new(format!("{head}{}", *Zeroizing::new(hex::encode(&*bytes))))
     }
 
-    /// The inverse.
     pub fn decode(word: &str) -> Result<Self, InvalidToken> {
         let word = word.trim();
         let two = word.starts_with(HEAD_OF_TWO);
@@ -158,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_survives_being_pasted() {
+    fn token_round_trips_with_surrounding_whitespace() {
         for seeds in [&["10.0.0.1:7000"][..], &["10.0.0.1:7000", "[2001:db8::7]:65535", "127.0.0.1:1"]] {
             let token = token(seeds);
             let word = token.encode();
@@ -170,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_secret_goes_along_with_the_first() {
+    fn token_carries_the_rotated_peer_secret() {
         let mut token = token(&["10.0.0.1:7000"]);
         token.cluster.passes.take(ClusterSecret::from_bytes([9; 32]));
         let word = token.encode();
@@ -182,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_else_is_pasted_is_refused_for_what_it_is() {
+    fn invalid_tokens_are_classified() {
         let word = token(&["10.0.0.1:7000"]).encode();
         for end in 0..word.len() {
             let expected = if end < HEAD.len() { InvalidToken::Foreign } else { InvalidToken::Damaged };
@@ -192,6 +187,6 @@ mod tests {
         assert_eq!(JoinToken::decode(&changed), Err(InvalidToken::Damaged));
         assert_eq!(JoinToken::decode("cairn-join-3-00"), Err(InvalidToken::Newer));
         assert_eq!(JoinToken::decode("hunter2"), Err(InvalidToken::Foreign));
-        assert_eq!(JoinToken::decode(&token(&[]).encode()), Err(InvalidToken::Damaged), "nobody to ask");
+        assert_eq!(JoinToken::decode(&token(&[]).encode()), Err(InvalidToken::Damaged), "a token needs a seed");
     }
 }

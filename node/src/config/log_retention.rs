@@ -1,4 +1,4 @@
-//! How much of the log is kept, as a person says it: by flags, or in the file of a server or a node.
+//! Retention limits for the operation log, from flags or a configuration file.
 
 use std::time::Duration;
 
@@ -6,29 +6,29 @@ use cairn_metadata::HistoryPolicy;
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
-/// The log that is kept takes at most this part of the smallest drive: one twentieth.
+/// The retained log uses at most one twentieth of the smallest drive.
 const DRIVE_SHARE: u64 = 20;
 
-/// How much of the log is kept for `cairn log tail`, behind what the next start needs. What is older or more goes when the next
-/// run of rows is cut.
+/// How much of the log is retained for `cairn log tail`, beyond what recovery needs. The excess is deleted at the next
+/// checkpoint.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct History {
-    /// How many days of the log are kept, for `cairn log tail` [default: 7].
-    #[arg(long = "history-days", value_name = "DAYS", value_parser = clap::value_parser!(u32).range(0..=36_500))]
+    /// Days of the operation log to retain for `cairn log tail` [default: 7].
+    #[arg(long = "log-retention-days", value_name = "DAYS", value_parser = clap::value_parser!(u32).range(0..=36_500))]
     pub days: Option<u32>,
-    /// How many MiB of it at most; never more than a twentieth of the smallest drive [default: 1024].
-    #[arg(long = "history-mib", value_name = "MIB")]
+    /// Size limit of the retained log, at most 5% of the smallest drive [default: 1024].
+    #[arg(long = "log-retention-mib", value_name = "MIB")]
     pub mib: Option<u32>,
 }
 
 impl History {
-    /// What was said here, or else there.
+    /// Fills unset limits from `other`.
     pub fn or(self, other: Self) -> Self {
         Self { days: self.days.or(other.days), mib: self.mib.or(other.mib) }
     }
 
-    /// What the log goes by, on drives of which the smallest has so many bytes.
+    /// The effective policy, given the size of the smallest drive.
     pub fn policy(self, drive_bytes: u64) -> HistoryPolicy {
         let usual = HistoryPolicy::default();
         let days = |days: u32| Duration::from_secs(u64::from(days) * 24 * 60 * 60);
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_is_kept_and_a_drive_has_room_for_more_than_history() {
+    fn configured_limits_apply_up_to_a_share_of_the_drive() {
         let terabyte = 1 << 40;
         let usual = History::default().policy(terabyte);
         assert_eq!((usual.age, usual.bytes), (Duration::from_secs(7 * 86_400), 1 << 30));

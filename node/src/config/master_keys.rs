@@ -10,63 +10,51 @@ use zeroize::Zeroizing;
 
 use crate::config::key_files::{self, InsideDrive};
 
-/// Longer than any file of keys.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// What stands above it.
-const HEAD: &str = "# Master keys of Cairn: a name and 32 bytes in BASE64 each. The first seals what is new, all open what they have sealed.\n\
-                    # What is encrypted is lost without them: keep a copy, and not beside the drives.\n";
+const HEAD: &str = "# Cairn master keys: one name and 32 bytes in Base64 per line. The first key encrypts new objects; all keys decrypt.\n\
+                    # Encrypted objects are lost without this file. Keep a backup, away from the data drives.\n";
 
-/// Why a file of master keys cannot be used.
+/// The master key file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
-    /// It cannot be read or written.
+    /// An I/O error.
     #[error("{path}: {source}", path = path.display())]
-    File {
-        /// Which file.
-        path: PathBuf,
-        /// Why not.
-        source: io::Error,
-    },
-    /// It is no such file.
-    #[error("{path} is no file of master keys: {source}", path = path.display())]
-    Malformed {
-        /// Which file.
-        path: PathBuf,
-        /// What is wrong.
-        source: MasterKeysError,
-    },
-    /// It lies where what it protects lies.
+    File { path: PathBuf, source: io::Error },
+    /// The contents are invalid.
+    #[error("{path} is not a valid master key file: {source}", path = path.display())]
+    Malformed { path: PathBuf, source: MasterKeysError },
+    /// The file is stored on a data drive.
     #[error(transparent)]
     OnDrive(#[from] InsideDrive),
 }
 
-/// Where `cairn dev` has them, beside the root key.
+/// The path that `cairn dev` uses in its state directory.
 pub fn path_in(dir: &Path) -> PathBuf {
     dir.join("master.keys")
 }
 
-/// Reads a file that lies on none of these drives; no file has no keys.
+/// Reads the file, which must be outside `drives`. Without a path there are no keys.
 pub fn read(path: Option<&Path>, drives: &[PathBuf]) -> Result<MasterKeys, KeyFileError> {
     let Some(path) = path else { return Ok(MasterKeys::default()) };
     let failed = |source| KeyFileError::File { path: path.to_owned(), source };
     let real = path.canonicalize().map_err(failed)?;
     key_files::require_outside_drives(path, drives)?;
     if fs::metadata(&real).map_err(failed)?.len() > BYTES_MAX {
-        return Err(failed(io::Error::other("it is too long")));
+        return Err(failed(io::Error::other("the file is too large")));
     }
     let text = Zeroizing::new(fs::read_to_string(&real).map_err(failed)?);
     MasterKeys::parse(&text).map_err(|source| KeyFileError::Malformed { path: path.to_owned(), source })
 }
 
-/// Makes the file below a directory where there is none, with a key that is drawn, readable by its owner alone; whole or not at all.
+/// Creates the file with a random key unless it exists, atomically and with mode 0600.
 ///
-/// The key's name is drawn, too. Where a file was lost and made anew, and the old one is found again, both keys are needed, and rows know
-/// them by their names.
+/// The key's name is random too. Objects refer to keys by name, so if a lost file is found after a new one was created,
+/// the two can be merged.
 pub fn settle(dir: &Path, entropy: &dyn Entropy) -> Result<PathBuf, KeyFileError> {
     let path = path_in(dir);
     match path.symlink_metadata() {
-        // Also a link that leads nowhere at the moment: whoever reads it says so.
+        // This includes a dangling link, which `read` reports.
         Ok(_) => return Ok(path),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(source) => return Err(KeyFileError::File { path, source }),
@@ -77,7 +65,7 @@ pub fn settle(dir: &Path, entropy: &dyn Entropy) -> Result<PathBuf, KeyFileError
         let text = Zeroizing::new([HEAD, &MasterKeys::drawn(&name, entropy)].concat());
         key_files::write_temporary(&beside, text.as_bytes())?;
         fs::rename(&beside, &path)?;
-        // The name is on the disk, too, before anything is sealed with the key.
+        // The directory entry must be durable before anything is encrypted with the key.
         key_files::sync_parent(&path)
     };
     match written() {
@@ -95,19 +83,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_drawn_once_and_read_again() {
+    fn key_is_generated_once() {
         let dir = tempfile::tempdir().unwrap();
         let path = settle(dir.path(), &SystemEntropy).unwrap();
         let text = fs::read(&path).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert!(read(Some(&path), &[]).unwrap().first().unwrap().name.starts_with("key-"));
         assert_eq!(settle(dir.path(), &SystemEntropy).unwrap(), path);
-        assert_eq!(fs::read(&path).unwrap(), text, "what is sealed with it stays readable");
+        assert_eq!(fs::read(&path).unwrap(), text, "an existing key must not be replaced");
         assert!(read(None, &[]).unwrap().first().is_none());
     }
 
     #[test]
-    fn keys_of_two_files_can_stand_in_one() {
+    fn keys_of_two_files_can_be_merged() {
         let [lost, anew] = [(); 2].map(|()| {
             let dir = tempfile::tempdir().unwrap();
             fs::read_to_string(settle(dir.path(), &SystemEntropy).unwrap()).unwrap()
@@ -116,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_to_keys_that_are_away_is_not_replaced() {
+    fn dangling_link_is_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(dir.path().join("away"), path_in(dir.path())).unwrap();
         let path = settle(dir.path(), &SystemEntropy).unwrap();
@@ -124,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_protects_nothing_or_is_none_is_refused() {
+    fn missing_or_malformed_file_or_one_on_a_drive_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let drive = dir.path().join("drive-1");
         fs::create_dir(&drive).unwrap();

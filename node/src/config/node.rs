@@ -1,4 +1,4 @@
-//! What stands in a node's file. Paths in it are relative to the file itself.
+//! `node.toml`: the configuration of a cluster node. Paths are relative to the file.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -14,42 +14,41 @@ use crate::config::log_retention::History;
 use crate::config::node_tls::NodeTlsConfig;
 use crate::config::tls::TlsConfig;
 
-/// More drives than a node can have.
 const DRIVES_MAX: usize = 64;
 
-/// What a node does for its cluster.
+/// A function that a node performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// It serves S3.
+    /// Serves S3.
     Gateway,
-    /// Its drives take chunks.
+    /// Stores chunks on its drives.
     Storage,
-    /// It may be given a vote in the log.
+    /// Can be promoted to Raft voter.
     Metadata,
-    /// It repairs, when it holds the lease.
+    /// Runs repair while it holds the repair lease.
     Repair,
 }
 
 impl Role {
-    /// All of them: what a node does when its file does not say.
+    /// The default: every role.
     pub const ALL: [Self; 4] = [Self::Gateway, Self::Storage, Self::Metadata, Self::Repair];
 }
 
-/// How long is waited before something follows. Seconds.
+/// Timeouts and delays, in seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Patience {
-    /// How long a node may be away before its drives are given up.
+    /// How long a node may be unreachable before its drives are declared lost.
     pub grace_seconds: u64,
-    /// How long a session outlives its process. Whoever holds the lease for repair keeps it that long.
+    /// How long a session outlives its process. The repair lease lasts as long.
     pub session_seconds: u64,
-    /// How long drives may be too few before data that survives no further loss is coded anew.
-    pub reshape_exposed_seconds: u64,
-    /// And before the rest is; also how long drives must have stood before data returns to its profile.
-    pub reshape_rest_seconds: u64,
-    /// How long it goes on serving S3 when it is told to end, where somebody polls whether it is ready.
-    pub balancer_seconds: u64,
+    /// How long there must be too few drives before data with no redundancy left is re-encoded.
+    pub reencode_degraded_seconds: u64,
+    /// The same delay for all other data, and for re-encoding data back to its profile after drives are added.
+    pub reencode_all_seconds: u64,
+    /// How long S3 is still served after a shutdown signal, if a load balancer polls readiness.
+    pub shutdown_delay_seconds: u64,
 }
 
 impl Default for Patience {
@@ -57,58 +56,55 @@ impl Default for Patience {
         Self {
             grace_seconds: 15 * 60,
             session_seconds: 60,
-            reshape_exposed_seconds: 60 * 60,
-            reshape_rest_seconds: 24 * 60 * 60,
-            balancer_seconds: 5,
+            reencode_degraded_seconds: 60 * 60,
+            reencode_all_seconds: 24 * 60 * 60,
+            shutdown_delay_seconds: 5,
         }
     }
 }
 
-/// What stands in a node's file.
+/// The contents of `node.toml`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeConfig {
-    /// The file that says which cluster this is a node of.
+    /// The path of the cluster file.
     pub cluster: PathBuf,
-    /// A directory on each drive.
+    /// One directory on each drive.
     pub drives: Vec<PathBuf>,
-    /// Where other nodes reach it.
+    /// The address on which other nodes reach this one.
     pub listen: SocketAddr,
-    /// Where some of them are.
+    /// Peer addresses of some other nodes.
     #[serde(default)]
     pub seeds: Vec<SocketAddr>,
-    /// Where it serves S3; needed for the role `gateway`.
+    /// The S3 address. Required for the `gateway` role.
     pub s3: Option<SocketAddr>,
-    /// Where it tells metrics, if anywhere.
+    /// The address of the Prometheus endpoint. Off by default.
     pub metrics: Option<SocketAddr>,
-    /// What fails together with it.
+    /// The failure domain.
     #[serde(default)]
     pub zone: String,
-    /// What it does.
     #[serde(default = "all_roles")]
     pub roles: BTreeSet<Role>,
-    /// Whether signatures of version 2 are accepted.
+    /// Whether SigV2 requests are accepted.
     #[serde(default = "yes")]
     pub signature_v2: bool,
-    /// Where rows stand that are not in a run yet: in sled in this directory, which is emptied at each start. In memory
-    /// where none is named.
-    pub overlay: Option<PathBuf>,
-    /// Drives keep their indexes of chunks in sled, each with a cache of so many MiB. In memory where none is said.
+    /// If set, memtables are kept in sled in this directory, which is emptied at each start. Otherwise they are in
+    /// memory.
+    pub memtable_dir: Option<PathBuf>,
+    /// If set, each drive keeps its chunk index in sled, with a cache of this size. Otherwise the index is in memory.
     pub index_cache_mib: Option<NonZeroU16>,
-    /// A directory in which running processes are told to people, as `cairn dev` does.
-    pub told_in: Option<PathBuf>,
-    /// The file of keys that seal what objects are encrypted with. Without it only customers' keys encrypt.
+    /// The state directory, in which the node records its address and the root key for local commands.
+    pub state: Option<PathBuf>,
+    /// The master key file for encryption at rest. Without it only SSE-C is available.
     pub master_keys: Option<PathBuf>,
-    /// The certificate that S3 is served with; in plain text where there is none.
+    /// The certificate for S3. Without it S3 is served over plain HTTP.
     pub tls: Option<TlsConfig>,
-    /// The certificate that other nodes are spoken to with, over TLS alone; in plain text where there is none.
+    /// The certificate for connections between nodes. Without it they are authenticated but not encrypted.
     pub node_tls: Option<NodeTlsConfig>,
-    /// How much of the log is kept.
     #[serde(default)]
-    pub history: History,
-    /// How long is waited before something follows.
+    pub log_retention: History,
     #[serde(default)]
-    pub patience: Patience,
+    pub timeouts: Patience,
 }
 
 fn all_roles() -> BTreeSet<Role> {
@@ -125,30 +121,39 @@ impl NodeConfig {
         let (mut config, dir): (Self, _) = file::read(path)?;
         config.check().map_err(|what| FileError::Malformed { path: path.to_owned(), what })?;
         config.cluster = dir.join(&config.cluster);
-        config.overlay = config.overlay.map(|overlay| dir.join(overlay));
+        config.memtable_dir = config.memtable_dir.map(|path| dir.join(path));
         config.master_keys = config.master_keys.map(|keys| dir.join(keys));
         config.tls = config.tls.map(|tls| tls.below(&dir));
         config.node_tls = config.node_tls.map(|tls| tls.below(&dir));
-        config.told_in = config.told_in.map(|told_in| dir.join(told_in));
+        config.state = config.state.map(|state| dir.join(state));
         for drive in &mut config.drives {
             *drive = dir.join(&*drive);
         }
         Ok(config)
     }
 
-    /// Whether a node can be run so; if not, why.
+    /// Validates the settings. The error names the offending key.
     pub fn check(&self) -> Result<(), String> {
         let not = |condition: bool, what: &str| if condition { Err(what.to_owned()) } else { Ok(()) };
-        not(self.drives.is_empty(), "drives: a node needs at least one directory, for its part of the log too")?;
-        not(self.drives.len() > DRIVES_MAX, "drives: a node has at most 64")?;
-        not(self.drives.iter().collect::<BTreeSet<_>>().len() < self.drives.len(), "drives: one is named twice")?;
-        not(self.roles.is_empty(), "roles: a node does something")?;
-        not(self.roles.contains(&Role::Gateway) && self.s3.is_none(), "s3: a gateway needs an address to serve S3 on")?;
-        not(self.listen.port() == 0, "listen: other nodes must know the port")?;
-        not(self.listen.ip().is_unspecified(), "listen: other nodes must know the address; 0.0.0.0 is none")?;
+        not(
+            self.drives.is_empty(),
+            "drives: at least one directory is required, because every node stores a copy of the log",
+        )?;
+        not(self.drives.len() > DRIVES_MAX, "drives: at most 64 are supported")?;
+        not(
+            self.drives.iter().collect::<BTreeSet<_>>().len() < self.drives.len(),
+            "drives: a directory is listed twice",
+        )?;
+        not(self.roles.is_empty(), "roles: at least one role is required")?;
+        not(self.roles.contains(&Role::Gateway) && self.s3.is_none(), "s3: the gateway role requires an S3 address")?;
+        not(self.listen.port() == 0, "listen: port 0 is not allowed, because other nodes must know the port")?;
+        not(
+            self.listen.ip().is_unspecified(),
+            "listen: needs a routable address that other nodes can connect to, not 0.0.0.0",
+        )?;
         not(self.zone.len() > 64, "zone: at most 64 bytes")?;
-        not(self.patience.grace_seconds == 0, "patience.grace_seconds: at least 1")?;
-        not(self.patience.session_seconds < 4, "patience.session_seconds: at least 4")
+        not(self.timeouts.grace_seconds == 0, "timeouts.grace_seconds: must be at least 1")?;
+        not(self.timeouts.session_seconds < 4, "timeouts.session_seconds: must be at least 4")
     }
 
     /// Refuses key files that are inside a drive. Master keys are checked when they are read.
@@ -157,15 +162,14 @@ impl NodeConfig {
         for file in tls_keys.chain([&self.cluster]) {
             key_files::require_outside_drives(file, &self.drives)?;
         }
-        self.told_in.iter().try_for_each(|dir| key_files::require_state_outside_drives(dir, &self.drives))
+        self.state.iter().try_for_each(|dir| key_files::require_state_outside_drives(dir, &self.drives))
     }
 
-    /// Whether it does this.
     pub fn has(&self, role: Role) -> bool {
         self.roles.contains(&role)
     }
 
-    /// The file's text, as `cairn dev` writes it.
+    /// Serializes the configuration as TOML, with a header comment.
     pub fn to_text(&self) -> Result<String, toml::ser::Error> {
         let head = "# A node of a Cairn cluster. Start it with: cairn node --config THIS_FILE\n\
                     # Paths are relative to this file. docs/operations/node.md says what each line means.\n\n";
@@ -174,7 +178,6 @@ impl NodeConfig {
 }
 
 impl Patience {
-    /// How long a node may be away.
     pub fn grace(&self) -> Duration {
         Duration::from_secs(self.grace_seconds)
     }
@@ -195,22 +198,22 @@ mod tests {
     }
 
     #[test]
-    fn the_least_is_enough_and_paths_are_the_files_own() {
+    fn minimal_file_gets_defaults_and_absolute_paths() {
         let config = read(LEAST).unwrap();
         assert!(config.drives[0].is_absolute() && config.drives[0].ends_with("drive-1"));
         assert_eq!(config.roles, Role::ALL.into());
-        assert_eq!(config.patience, Patience::default());
+        assert_eq!(config.timeouts, Patience::default());
         let again: NodeConfig = toml::from_str(&config.to_text().unwrap()).unwrap();
         assert_eq!(again, config);
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_by_name() {
+    fn invalid_settings_are_refused_by_key() {
         for (more, word) in [
             ("colour = 'red'", "colour"),
             ("roles = []", "roles"),
             ("roles = ['king']", "king"),
-            ("[patience]\ngrace_seconds = 0", "grace_seconds"),
+            ("[timeouts]\ngrace_seconds = 0", "grace_seconds"),
             ("zone = 7", "zone"),
         ] {
             let error = read(&format!("{LEAST}{more}\n")).unwrap_err().to_string();

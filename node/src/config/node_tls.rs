@@ -1,5 +1,4 @@
-//! TLS between nodes as a person asks for it: a certificate, its key, and the authorities of which everybody's must be. Replaced files
-//! are taken over while the node runs.
+//! Mutual TLS between nodes: flags, configuration and reloading of replaced certificate files.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,37 +11,37 @@ use clap::Args;
 use rustls::RootCertStore;
 use serde::{Deserialize, Serialize};
 
-/// The three files, as flags.
+/// The flags for TLS between nodes.
 #[derive(Debug, Clone, Default, Args)]
 pub struct NodeTlsArgs {
-    /// Speak TLS with the other nodes, and nothing else, with this certificate (PEM). No name in it matters; all nodes may have the same.
+    /// Require TLS between nodes, with this certificate (PEM). Host names are not checked, so all nodes may share one.
     #[arg(long, value_name = "FILE", env = "CAIRN_NODE_CERT", requires = "node_key", requires = "node_ca")]
     pub node_cert: Option<PathBuf>,
-    /// That certificate's private key (PEM).
+    /// Private key of --node-cert (PEM).
     #[arg(long, value_name = "FILE", env = "CAIRN_NODE_KEY", requires = "node_cert")]
     pub node_key: Option<PathBuf>,
-    /// Whose certificates the other nodes must have (PEM): an authority of the cluster's own.
+    /// CA certificate that signs the certificates of all nodes (PEM). Use a CA dedicated to this cluster.
     #[arg(long, value_name = "FILE", env = "CAIRN_NODE_CA", requires = "node_cert")]
     pub node_ca: Option<PathBuf>,
 }
 
-/// The same in a node's file.
+/// The `[node_tls]` table of `node.toml`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeTlsConfig {
-    /// What this node shows to others, and behind it those that it is signed by.
+    /// This node's certificate chain.
     pub certificate: PathBuf,
-    /// Its private key.
+    /// The private key.
     pub key: PathBuf,
-    /// Whose certificates are believed.
+    /// The trusted CA certificates.
     pub authorities: PathBuf,
-    /// Whether nodes without TLS are spoken to as well: while a cluster goes over from one to the other, and no longer.
+    /// Also communicate with nodes that have no TLS. Set this only while a cluster migrates to or from TLS.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub plain_too: bool,
+    pub allow_plaintext: bool,
 }
 
 impl NodeTlsArgs {
-    /// What the flags say, if they say anything. Paths are made absolute: they are written into a file.
+    /// The configuration, if the flags are set. Paths are made absolute because they are written to a file.
     pub fn config(&self) -> std::io::Result<Option<NodeTlsConfig>> {
         let (Some(certificate), Some(key), Some(authorities)) = (&self.node_cert, &self.node_key, &self.node_ca) else {
             return Ok(None);
@@ -51,13 +50,13 @@ impl NodeTlsArgs {
             certificate: std::path::absolute(certificate)?,
             key: std::path::absolute(key)?,
             authorities: std::path::absolute(authorities)?,
-            plain_too: false,
+            allow_plaintext: false,
         }))
     }
 }
 
 impl NodeTlsConfig {
-    /// With paths that are relative to a directory.
+    /// Resolves relative paths against `dir`.
     pub fn below(self, dir: &Path) -> Self {
         Self {
             certificate: dir.join(self.certificate),
@@ -67,10 +66,10 @@ impl NodeTlsConfig {
         }
     }
 
-    /// Reads the files.
+    /// Loads the files.
     pub fn open(&self) -> Result<Arc<NodeTls>, TlsError> {
         let (papers, seen) = self.read()?;
-        let network = Arc::new(TlsNetwork::over(TcpNetwork::shared(), papers, self.plain_too));
+        let network = Arc::new(TlsNetwork::over(TcpNetwork::shared(), papers, self.allow_plaintext));
         Ok(Arc::new(NodeTls { config: self.clone(), network, seen: Mutex::new(seen) }))
     }
 
@@ -81,26 +80,26 @@ impl NodeTlsConfig {
         let papers = Papers::new(certificate.certified, Arc::new(roots.clone()), provider);
         let papers = papers.map_err(|error| TlsError::Malformed {
             path: self.certificate.clone(),
-            what: format!("no other node would believe it: {error}"),
+            what: format!("other nodes would reject this certificate: {error}"),
         })?;
         let papers = papers.valid_until(certificate.valid_until);
         Ok((papers, Seen { certificate: certificate.hash, roots }))
     }
 }
 
-/// The way to other nodes for a command that asks one of them and ends.
+/// The network for a short-lived command. Certificates are not reloaded.
 pub fn way(config: Option<&NodeTlsConfig>) -> Result<Arc<dyn Network>, TlsError> {
     config.map_or_else(|| Ok(TcpNetwork::shared()), |config| Ok(config.open()?.network()))
 }
 
-/// What was in the files when they were last taken over.
+/// What was last loaded, to detect changes.
 #[derive(Debug)]
 struct Seen {
     certificate: [u8; 32],
     roots: RootCertStore,
 }
 
-/// The way to other nodes, and the files that it depends on.
+/// A TLS network and the files that configure it.
 #[derive(Debug)]
 pub struct NodeTls {
     config: NodeTlsConfig,
@@ -109,12 +108,11 @@ pub struct NodeTls {
 }
 
 impl NodeTls {
-    /// The way.
     pub fn network(&self) -> Arc<dyn Network> {
         self.network.clone()
     }
 
-    /// Looks at the files, and takes over what is new. Whether something was.
+    /// Reloads the files and returns whether they had changed.
     pub fn renew(&self) -> Result<bool, TlsError> {
         let (papers, found) = self.config.read()?;
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
@@ -126,7 +124,7 @@ impl NodeTls {
         Ok(news)
     }
 
-    /// Renews for as long as it may.
+    /// Reloads the files periodically. Never returns.
     pub async fn keep(self: Arc<Self>) {
         keep(&self.config.certificate, || self.renew()).await;
     }
@@ -141,7 +139,7 @@ mod tests {
 
     use super::*;
 
-    /// An authority in its file, and a certificate of it or of another one.
+    /// Writes a CA and a certificate, signed by that CA if `own` is set and by an unrelated one otherwise.
     fn certify(config: &NodeTlsConfig, own: bool) {
         let draw = || {
             let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::new(Vec::new()).unwrap());
@@ -158,21 +156,21 @@ mod tests {
     }
 
     #[test]
-    fn files_are_taken_anew_and_only_where_others_would_believe_them() {
+    fn replaced_files_are_reloaded_only_if_valid() {
         let home = tempfile::tempdir().unwrap();
         let paths = ["ca.crt", "node.crt", "node.key"].map(PathBuf::from);
         let [authorities, certificate, key] = paths;
-        let config = NodeTlsConfig { certificate, key, authorities, plain_too: false }.below(home.path());
+        let config = NodeTlsConfig { certificate, key, authorities, allow_plaintext: false }.below(home.path());
         assert!(matches!(config.open(), Err(TlsError::File { .. })));
         certify(&config, false);
         let error = config.open().unwrap_err().to_string();
-        assert!(error.contains("node.crt") && error.contains("no other node would believe it"), "{error}");
+        assert!(error.contains("node.crt") && error.contains("other nodes would reject this certificate"), "{error}");
         certify(&config, true);
         let tls = config.open().unwrap();
         assert!(!tls.renew().unwrap());
         certify(&config, true);
         assert!(tls.renew().unwrap() && !tls.renew().unwrap());
         certify(&config, false);
-        assert!(tls.renew().is_err(), "the one before stays in use");
+        assert!(tls.renew().is_err(), "an untrusted certificate must not be loaded");
     }
 }

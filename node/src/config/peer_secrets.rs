@@ -1,10 +1,12 @@
-//! The secrets with which nodes know each other. At first it is the cluster's own, which also seals the keys of users.
-//! `cairn secret rotate` draws another one for this purpose alone:
+//! The secrets with which nodes authenticate each other. Initially this is the cluster secret. `cairn secret rotate`
+//! generates a separate one:
 //!
 //! ```text
-//! [old] -> [new, old] on every node -> [new], and the old one is only recognised
+//! [old] -> [new, old] on every node -> [new]; the old one is recognized but refused
 //! ```
-//! Two nodes have one in common at every moment. Pure; `src/ties/doorkeeper.rs` keeps them in the cluster's file.
+//!
+//! Any two nodes share a secret at every step. This module is pure; `peers::secret_manager` persists the secrets in the
+//! cluster file.
 
 use std::fmt;
 
@@ -16,22 +18,22 @@ use sha2::{Digest, Sha256};
 
 use crate::config::cluster_secret::ClusterSecret;
 
-/// As many as are accepted while the secret changes.
+/// Two secrets are accepted during a rotation.
 const ACCEPTED_MAX: usize = 2;
 
-/// Old ones that are recognised. A node that slept through more changes than this hears nothing, as any stranger does.
+/// The number of retired secrets that are recognized. A node that missed more rotations is ignored like any unknown
+/// client.
 const RETIRED_MAX: usize = 8;
 
-/// What a secret is told apart by, and what may be shown of it.
+/// Identifies a secret and is safe to display.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Fingerprint(#[n(0)] u64);
 
 impl Fingerprint {
-    /// Of a secret.
     pub fn of(secret: &ClusterSecret) -> Self {
         let hash =
             Sha256::new().chain_update(b"cairn 2026 fingerprint of a node secret v1").chain_update(secret.expose());
-        Self(u64::from_be_bytes(*hash.finalize().first_chunk().expect("a hash is longer")))
+        Self(u64::from_be_bytes(*hash.finalize().first_chunk().expect("SHA-256 is longer than 8 bytes")))
     }
 }
 
@@ -41,7 +43,7 @@ impl fmt::Display for Fingerprint {
     }
 }
 
-/// What is accepted, and what was.
+/// The accepted and the retired peer secrets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Passes {
     accepted: Vec<ClusterSecret>,
@@ -49,43 +51,44 @@ pub struct Passes {
 }
 
 impl Passes {
-    /// Those of a cluster that has never changed its secret.
+    /// The state before any rotation.
     pub fn first(secret: &ClusterSecret) -> Self {
         Self { accepted: vec![secret.clone()], retired: Vec::new() }
     }
 
-    /// Those that stand in a file, if that can be.
+    /// Builds the state from a file. Returns `None` if a count is out of range.
     pub fn known(accepted: Vec<ClusterSecret>, retired: Vec<GreetingKey>) -> Option<Self> {
         let fits = (1..=ACCEPTED_MAX).contains(&accepted.len()) && retired.len() <= RETIRED_MAX;
         fits.then_some(Self { accepted, retired })
     }
 
-    /// Those that are accepted, the newest first.
+    /// The accepted secrets, newest first.
     pub fn accepted(&self) -> &[ClusterSecret] {
         &self.accepted
     }
 
-    /// Those that are recognised.
+    /// The handshake keys of retired secrets.
     pub fn retired(&self) -> &[GreetingKey] {
         &self.retired
     }
 
-    /// The newest: what others are given.
+    /// The newest secret, which join tokens carry.
     pub fn newest(&self) -> &ClusterSecret {
         &self.accepted[0]
     }
 
-    /// The one before, while there are two.
+    /// The previous secret, during a rotation.
     pub fn before(&self) -> Option<&ClusterSecret> {
         self.accepted.get(1)
     }
 
-    /// What can be shown of those that are accepted.
+    /// The fingerprints of the accepted secrets, newest first.
     pub fn fingerprints(&self) -> Vec<Fingerprint> {
         self.accepted.iter().map(Fingerprint::of).collect()
     }
 
-    /// Accepts one more. Where two are on their way because two people changed the secret at once, every node decides for the same.
+    /// Accepts another secret. If two rotations run concurrently, every node picks the secret with the lower
+    /// fingerprint.
     pub fn take(&mut self, next: ClusterSecret) {
         let new = Fingerprint::of(&next);
         let known = self.fingerprints();
@@ -99,7 +102,7 @@ impl Passes {
         }
     }
 
-    /// Accepts this one alone from now on. Whether it was among those accepted; if not, nothing changes.
+    /// Retires every secret but this one. Returns false, and changes nothing, if it is not an accepted secret.
     pub fn keep(&mut self, only: Fingerprint, cluster: ClusterId) -> bool {
         let Some(kept) = self.accepted.iter().find(|known| Fingerprint::of(known) == only).cloned() else {
             return false;
@@ -108,7 +111,7 @@ impl Passes {
         true
     }
 
-    /// Accepts this one alone from now on, wherever it comes from. What was accepted before is recognised.
+    /// Accepts only this secret, even if it is unknown, and retires the others.
     pub fn renew(&mut self, only: ClusterSecret, cluster: ClusterId) {
         for old in std::mem::replace(&mut self.accepted, vec![only]) {
             if old != self.accepted[0] {
@@ -118,18 +121,18 @@ impl Passes {
         self.retired.truncate(RETIRED_MAX);
     }
 
-    /// What opens connections.
+    /// The keys for connection handshakes.
     pub fn keys(&self, cluster: ClusterId) -> Keys {
         let accepted = self.accepted.iter().map(|secret| ConnectionKey::derive(secret.expose(), cluster)).collect();
         Keys { accepted, retired: self.retired.clone() }
     }
 }
 
-/// What a process says that has slept through a change.
+/// This node missed a rotation of the peer secret.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the cluster has changed its secret while this node was away: run `cairn secret renew --token TOKEN` here, with what `cairn node token` \
-     prints on any other node"
+    "the cluster has changed its secret while this node was down: run `cairn secret renew --token TOKEN` \
+     here, with the output of `cairn node token` on any other node"
 )]
 pub struct Outdated;
 
@@ -148,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn two_nodes_have_one_in_common_at_every_moment() {
+    fn nodes_share_a_secret_at_every_step_of_a_rotation() {
         let mut nodes = [Passes::first(&secret(1)), Passes::first(&secret(1)), Passes::first(&secret(1))];
         let meet = |nodes: &[Passes]| {
             nodes.iter().all(|a| nodes.iter().all(|b| a.accepted.iter().any(|pass| b.accepted.contains(pass))))
@@ -162,11 +165,11 @@ mod tests {
         }
         assert_eq!(nodes[0].fingerprints(), [print(2)]);
         assert_eq!(nodes[0].retired(), [ConnectionKey::derive(&[1; 32], CLUSTER).greeting().clone()]);
-        assert!(!nodes[0].keep(print(1), CLUSTER), "an old one never comes back");
+        assert!(!nodes[0].keep(print(1), CLUSTER), "a retired secret is never accepted again");
     }
 
     #[test]
-    fn of_two_changes_at_once_every_node_keeps_the_same() {
+    fn concurrent_rotations_converge() {
         let (mut one, mut other) = (Passes::first(&secret(1)), Passes::first(&secret(1)));
         for (first, second, passes) in [(2, 3, &mut one), (3, 2, &mut other)] {
             passes.take(secret(first));
@@ -178,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_brought_the_newest_recognises_what_it_had() {
+    fn renewal_retires_the_previous_secrets() {
         let mut passes = Passes::first(&secret(1));
         passes.take(secret(2));
         for _ in 0..2 {
@@ -188,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_recognised_is_bounded() {
+    fn retired_secrets_are_bounded() {
         let mut passes = Passes::first(&secret(0));
         for number in 1..30 {
             passes.take(secret(number));

@@ -1,4 +1,4 @@
-//! Files on this machine that hold a secret, and who may read them.
+//! Checks the permissions of the key files on this machine.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -7,10 +7,10 @@ use crate::config::master_keys;
 use crate::config::node::NodeConfig;
 use crate::config::state_dir::{CLUSTER, NODE};
 
-/// What is wrong with those of a server's directory, each with what mends it.
+/// Returns a warning, with its remedy, for each world-readable key file of a state directory.
 pub fn examine(dir: &Path) -> Vec<String> {
     let mut files = vec![dir.join("credentials.json"), dir.join(CLUSTER), master_keys::path_in(dir)];
-    // A directory that is no node's has no such file; one that cannot be read was refused when the node was started.
+    // A standalone server has no `node.toml`, and a node with an invalid one would not have started.
     if let Ok(config) = NodeConfig::read(&dir.join(NODE)) {
         files.push(config.cluster);
         files.extend(config.master_keys);
@@ -20,18 +20,7 @@ pub fn examine(dir: &Path) -> Vec<String> {
     files.into_iter().filter(|file| is_open(file)).map(|file| in_words(&file)).collect()
 }
 
-/// What to do about access keys that cannot be decrypted, if there are any.
-pub fn undecryptable_keys_advice(count: u64) -> Option<String> {
-    let keys = if count == 1 { "key" } else { "keys" };
-    (count > 0).then(|| {
-        format!(
-            "{count} access {keys} cannot be decrypted: restore the previous cluster.json and restart, or reissue or remove \
-             the {keys} (docs/operations/keys.md)"
-        )
-    })
-}
-
-/// Whether others than its owner and group can read it. A directory above that keeps them out is enough.
+/// Whether the file is world-readable and every directory above it is world-searchable.
 fn is_open(file: &Path) -> bool {
     let open = |path: &Path, bits: u32| path.metadata().is_ok_and(|found| found.permissions().mode() & bits != 0);
     open(file, 0o004) && file.ancestors().skip(1).all(|dir| dir.as_os_str().is_empty() || open(dir, 0o001))
@@ -39,7 +28,7 @@ fn is_open(file: &Path) -> bool {
 
 fn in_words(file: &Path) -> String {
     format!(
-        "everybody on this machine can read {file}, which holds a secret: run `chmod 600 {file}`",
+        "every user on this machine can read {file}, which holds a secret: run `chmod 600 {file}`",
         file = file.display()
     )
 }
@@ -51,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_that_everybody_can_read_is_named() {
+    fn world_readable_key_file_is_reported() {
         let home = tempfile::tempdir().unwrap();
         let mode = |path: &Path, mode| set_permissions(path, Permissions::from_mode(mode)).unwrap();
         let key = home.path().join("credentials.json");
@@ -60,11 +49,11 @@ mod tests {
         mode(&key, 0o600);
         assert_eq!(examine(home.path()), Vec::<String>::new());
         mode(&key, 0o644);
-        // Where the temporary directory itself is closed nobody can read anything below it.
+        // If the temporary directory is itself private, nothing below it is world-readable.
         let reachable =
             home.path().ancestors().skip(1).all(|dir| dir.metadata().unwrap().permissions().mode() & 1 != 0);
         assert_eq!(examine(home.path()).len(), usize::from(reachable));
         mode(home.path(), 0o700);
-        assert_eq!(examine(home.path()), Vec::<String>::new(), "the directory keeps them out");
+        assert_eq!(examine(home.path()), Vec::<String>::new(), "a private directory protects its files");
     }
 }

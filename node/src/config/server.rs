@@ -1,4 +1,5 @@
-//! What a server is told: by flags, else by the environment, else by a file. Paths in the file are relative to it.
+//! The configuration of `cairn server`. Flags override the environment, which overrides the file. Paths in the file are
+//! relative to it.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -11,31 +12,29 @@ use crate::config::file::{self, FileError};
 use crate::config::log_retention::History;
 use crate::config::tls::TlsConfig;
 
-/// More drives than a machine can have here.
 const DRIVES_MAX: usize = 64;
 
 /// The default state directory.
 pub const STATE_USUAL: &str = "/var/lib/cairn";
 
-/// Where S3 is served, when nobody says: to this machine alone.
+/// The default S3 address, reachable only from this machine.
 pub const LISTEN_USUAL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 9000);
 
-/// What stands in a server's file.
+/// The configuration file.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
-    /// A directory on each disk.
     #[serde(default)]
     drives: Vec<PathBuf>,
     listen: Option<SocketAddr>,
     metrics: Option<SocketAddr>,
     state: Option<PathBuf>,
     signature_v2: Option<bool>,
-    balancer_seconds: Option<u64>,
+    shutdown_delay_seconds: Option<u64>,
     master_keys: Option<PathBuf>,
     tls: Option<TlsConfig>,
     #[serde(default)]
-    history: History,
+    log_retention: History,
 }
 
 /// Settings from flags and the environment. They take precedence over the configuration file.
@@ -50,50 +49,48 @@ pub struct ServerOverrides {
     pub no_signature_v2: bool,
     pub master_keys: Option<PathBuf>,
     pub tls: Option<TlsConfig>,
-    pub history: History,
+    pub log_retention: History,
 }
 
-/// What a server runs with.
+/// The effective configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerConfig {
-    /// A directory on each disk.
+    /// One directory on each drive.
     pub drives: Vec<PathBuf>,
-    /// Where S3 is served.
+    /// The S3 address.
     pub listen: SocketAddr,
-    /// Where metrics are told, if anywhere.
+    /// The address of the Prometheus endpoint. Off by default.
     pub metrics: Option<SocketAddr>,
     /// The state directory: the cluster file, the root key and the address of the process. It must be on no data drive.
     pub state: PathBuf,
-    /// Whether signatures of version 2 are accepted.
+    /// Whether SigV2 requests are accepted.
     pub signature_v2: bool,
-    /// How long it goes on serving when it is told to end, where somebody polls whether it is ready.
+    /// How long S3 is still served after a shutdown signal, if a load balancer polls readiness.
     pub balancer_patience: Duration,
-    /// The file of keys that seal what objects are encrypted with. Without it only customers' keys encrypt.
+    /// The master key file for encryption at rest. Without it only SSE-C is available.
     pub master_keys: Option<PathBuf>,
-    /// The certificate that S3 is served with; in plain text where there is none.
+    /// The certificate for S3. Without it S3 is served over plain HTTP.
     pub tls: Option<TlsConfig>,
-    /// How much of the log is kept.
-    pub history: History,
+    pub log_retention: History,
 }
 
-/// Why a server does not know what to run with.
+/// The configuration is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// Its file, or one that it names, cannot be used.
+    /// The configuration file cannot be used.
     #[error(transparent)]
     File(#[from] FileError),
-    /// Nobody named a drive.
     #[error(
-        "name the drives' directories: on the command line, in CAIRN_DRIVES or as `drives` in the file of --config"
+        "no drives given: list their directories on the command line, in CAIRN_DRIVES or as `drives` in the \
+         --config file"
     )]
     NoDrives,
-    /// Too many were named.
-    #[error("{0} directories are named, a machine has at most {DRIVES_MAX} drives")]
+    #[error("{0} directories given, but a machine supports at most {DRIVES_MAX} drives")]
     TooMany(usize),
 }
 
 impl ServerConfig {
-    /// Puts flags, environment and file together. Clap has looked at flags and environment already.
+    /// Merges the overrides with the configuration file and the defaults.
     pub fn settle(args: &ServerOverrides) -> Result<Self, ConfigError> {
         let file = args.config.as_deref().map(File::read).transpose()?.unwrap_or_default();
         let drives = if args.drives.is_empty() { file.drives } else { args.drives.clone() };
@@ -110,11 +107,11 @@ impl ServerConfig {
             state: args.state.clone().or(file.state).unwrap_or_else(|| PathBuf::from(STATE_USUAL)),
             signature_v2: !args.no_signature_v2 && file.signature_v2.unwrap_or(true),
             balancer_patience: file
-                .balancer_seconds
+                .shutdown_delay_seconds
                 .map_or(GatewayConfig::default().balancer_patience, Duration::from_secs),
             master_keys: args.master_keys.clone().or(file.master_keys),
             tls: args.tls.clone().or(file.tls),
-            history: args.history.or(file.history),
+            log_retention: args.log_retention.or(file.log_retention),
         })
     }
 }

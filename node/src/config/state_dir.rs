@@ -8,42 +8,38 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::credentials::Credentials;
 
-/// The cluster's file, in the directory of a node.
+/// The name of the cluster file.
 pub const CLUSTER: &str = "cluster.json";
 
-/// The node's own.
+/// The name of a node's configuration file.
 pub const NODE: &str = "node.toml";
 
 /// A file in the state directory cannot be read.
 #[derive(Debug, thiserror::Error)]
 #[error("{path}: {source}")]
 pub struct StateFileError {
-    /// The file.
     pub path: PathBuf,
-    /// The cause.
     pub source: io::Error,
 }
 
-/// One process of a server, as its directory names it in `nodes.json`.
+/// An entry of `nodes.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunningNode {
-    /// Its id.
     pub id: String,
-    /// The process.
     pub pid: u32,
-    /// Where it serves S3.
+    /// The S3 endpoint. Empty if the node has no gateway role.
     pub s3: String,
-    /// The certificate that it serves it with, where it does.
+    /// The path of the S3 certificate, if TLS is on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<PathBuf>,
 }
 
-/// Where a server's directory names its processes.
+/// The path of `nodes.json`.
 pub fn nodes_path(dir: &Path) -> PathBuf {
     dir.join("nodes.json")
 }
 
-/// Which processes serve a directory; none where nothing says so.
+/// Reads `nodes.json`. A missing file counts as empty.
 pub fn read_nodes(dir: &Path) -> Result<Vec<RunningNode>, StateFileError> {
     let path = nodes_path(dir);
     let text = match std::fs::read(&path) {
@@ -54,25 +50,24 @@ pub fn read_nodes(dir: &Path) -> Result<Vec<RunningNode>, StateFileError> {
     serde_json::from_slice(&text).map_err(|error| StateFileError { path, source: error.into() })
 }
 
-/// Writes down that a node runs, in the place of what was known of it, and the key to ask it with. Nodes that start at once take
-/// turns.
+/// Adds or replaces a node's entry, and saves the root key. A lock serializes nodes that start at the same time.
 pub fn tell_node(dir: &Path, node: RunningNode, key: &Credentials) -> io::Result<()> {
     let lock = std::fs::OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(".nodes.lock"))?;
     lock.lock()?;
     let mut nodes = read_nodes(dir).map_err(io::Error::other)?;
-    // Whoever served at its address before serves no more: a node that lost its drives comes back under another id.
+    // Also drop any entry with the same endpoint: a node that lost its drives returns with a new id.
     nodes.retain(|known| known.id != node.id && (known.s3 != node.s3 || node.s3.is_empty()));
     nodes.push(node);
     nodes.sort_by(|a, b| (a.s3.len(), &a.s3).cmp(&(b.s3.len(), &b.s3)));
     write_nodes(dir, &nodes)?;
-    // One that cannot be read is written anew: the log has the truth.
+    // An unreadable credentials file is rewritten, because the log is authoritative.
     if Credentials::read(dir).ok().flatten().as_ref() == Some(key) {
         return Ok(());
     }
     key.write(dir).map_err(io::Error::other)
 }
 
-/// Writes down which processes serve a directory; whole or not at all.
+/// Replaces `nodes.json` atomically, or in place if the disk is full.
 pub fn write_nodes(dir: &Path, nodes: &[RunningNode]) -> io::Result<()> {
     let beside = spare_nodes_path(dir);
     let mut text = serde_json::to_vec_pretty(nodes)?;
@@ -94,7 +89,7 @@ pub fn spare_nodes_path(dir: &Path) -> PathBuf {
     dir.join(".nodes.json.new")
 }
 
-/// A server starts even if its state directory is full and its address cannot be recorded there.
+/// Ignores a disk-full error, so that a server starts even if it cannot record its address.
 pub fn unless_full(dir: &Path, recorded: io::Result<()>) -> io::Result<()> {
     match recorded {
         Err(error) if is_full(&error) => {

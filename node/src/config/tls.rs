@@ -1,5 +1,4 @@
-//! TLS as a person asks for it: two files, by flags or in a file. Whether S3 is served with it is said to commands on this machine, which then
-//! trust that very certificate. Between nodes it is [`nodes`]' affair; [`expiry`] says in time when a certificate ends.
+//! TLS for the S3 endpoint: flags and configuration. TLS between nodes is in `node_tls`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,29 +7,29 @@ use cairn_gateway::tls::{Tls, TlsError, TlsFiles};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
-/// Certificate and key, as flags.
+/// The flags for TLS on the S3 endpoint.
 #[derive(Debug, Clone, Default, Args)]
 pub struct TlsArgs {
-    /// Serve S3 with TLS, with this certificate and those that it is signed by (PEM). Replaced files are taken over within seconds.
+    /// Serve S3 over TLS with this certificate chain (PEM). Replaced files are reloaded within seconds.
     #[arg(long, value_name = "FILE", env = "CAIRN_TLS_CERT", requires = "tls_key")]
     pub tls_cert: Option<PathBuf>,
-    /// The certificate's private key (PEM).
+    /// Private key of --tls-cert (PEM).
     #[arg(long, value_name = "FILE", env = "CAIRN_TLS_KEY", requires = "tls_cert")]
     pub tls_key: Option<PathBuf>,
 }
 
-/// The same in a server's or a node's file.
+/// The `[tls]` table of a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsConfig {
-    /// The certificate, and behind it those that it is signed by.
+    /// The certificate chain.
     pub certificate: PathBuf,
-    /// Its private key.
+    /// The private key.
     pub key: PathBuf,
 }
 
 impl TlsArgs {
-    /// What the flags say, if they say anything. Paths are made absolute: they may be written into a file.
+    /// The configuration, if the flags are set. Paths are made absolute because they may be written to a file.
     pub fn config(&self) -> std::io::Result<Option<TlsConfig>> {
         let (Some(certificate), Some(key)) = (&self.tls_cert, &self.tls_key) else { return Ok(None) };
         Ok(Some(TlsConfig { certificate: std::path::absolute(certificate)?, key: std::path::absolute(key)? }))
@@ -38,18 +37,18 @@ impl TlsArgs {
 }
 
 impl TlsConfig {
-    /// With paths that are relative to a directory.
+    /// Resolves relative paths against `dir`.
     pub fn below(self, dir: &Path) -> Self {
         Self { certificate: dir.join(self.certificate), key: dir.join(self.key) }
     }
 
-    /// Reads the files.
+    /// Loads the files.
     pub fn open(&self) -> Result<Arc<Tls>, TlsError> {
         Tls::open(TlsFiles { certificate: self.certificate.clone(), key: self.key.clone() })
     }
 }
 
-/// Where S3 is served, as an address for clients.
+/// The URL of an S3 address.
 pub fn endpoint(address: std::net::SocketAddr, tls: bool) -> String {
     format!("{}://{address}", if tls { "https" } else { "http" })
 }

@@ -1,14 +1,14 @@
-//! Which directories below a server's own are drives, and what a start makes of them: a plan, made before anything is
-//! touched, so that a refused start leaves everything as it was.
+//! Plans the start of `cairn dev` from the `drive-N` directories that exist. Planning changes nothing, so a refused
+//! start leaves the directories untouched.
 //!
 //! ```text
-//! nothing there yet            -> form a cluster on fresh directories
-//! a cluster, all drives there  -> resume
-//! up to m of them missing      -> resume; fresh ones take the places of the missing
-//! more than m missing          -> refuse, naming them
+//! no drives yet          -> bootstrap a cluster in new directories
+//! all drives present     -> resume
+//! up to m drives missing -> resume, and replace the missing drives with new ones
+//! more than m missing    -> refuse, and list them
 //! ```
 //!
-//! A drive whose disk does not answer is neither there nor missing: the others serve without it, and it is not written off.
+//! A drive that returns I/O errors is not treated as missing: the server runs without it, but does not declare it lost.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,66 +19,50 @@ use cairn_storage_node::{DirError, DriveDir, Formation, Identity, Inspect};
 
 use crate::config::credentials::Credentials;
 
-/// How many directories a cluster gets when nobody says.
 const DRIVES_USUAL: u16 = 6;
 
-/// Why the directories cannot be started on. Nothing was changed.
+/// The directories do not allow a start. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// A directory cannot be looked at.
+    /// A drive directory is invalid.
     #[error(transparent)]
     Dir(#[from] DirError),
-    /// The server's own directory cannot be read.
+    /// The parent directory cannot be listed.
     #[error("{path}: {source}")]
-    Unreadable {
-        /// Which directory.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// Two of the directories hold drives of different clusters.
+    Unreadable { path: PathBuf, source: std::io::Error },
+    /// The drives belong to different clusters.
     #[error("{first} and {second} are drives of different clusters")]
-    TwoClusters {
-        /// One of them.
-        first: PathBuf,
-        /// The other.
-        second: PathBuf,
-    },
-    /// Two of the directories hold the same drive: one is a copy.
-    #[error("{first} and {second} hold the same drive: one of them is a copy, move it away")]
-    Twice {
-        /// One of them.
-        first: PathBuf,
-        /// The other.
-        second: PathBuf,
-    },
-    /// More drives are gone than the data survives.
+    TwoClusters { first: PathBuf, second: PathBuf },
+    /// One directory is a copy of another.
+    #[error("{first} and {second} hold the same drive: one of them is a copy; move it away")]
+    Twice { first: PathBuf, second: PathBuf },
+    /// More drives are missing than the data survives.
     #[error(
-        "{} of {of} drives are missing and at most {most} may be: {}. Put them back; nothing was changed",
+        "{} of {of} drives are missing, but at most {most} may be: {}. Restore them; nothing was changed",
         missing.len(), list(missing)
     )]
     TooManyMissing {
-        /// The directories that should be there.
         missing: Vec<PathBuf>,
-        /// How many drives there were.
+        /// The total number of drives.
         of: u16,
-        /// How many may be missing.
+        /// The number that may be missing.
         most: usize,
     },
-    /// All drives are gone, yet a cluster was here.
-    #[error("{credentials} is there and no drive is: put the drives back, or remove that file to begin anew")]
+    /// A cluster existed here, but all its drives are missing.
+    #[error(
+        "{credentials} exists, but all drives are missing: restore the drives, or remove that file to create a \
+     new cluster"
+    )]
     AllGone {
-        /// The file that says that a cluster was here.
+        /// The file that shows that a cluster existed.
         credentials: PathBuf,
     },
-    /// The flag asks for another number of drives than there are.
-    #[error("{dir} was formed with {of} drives; --drives {asked} cannot change that")]
+    /// `--drives` differs from the existing number of drives.
+    #[error("{dir} was created with {of} drives; --drives {asked} cannot change that")]
     OtherNumber {
-        /// The server's directory.
         dir: PathBuf,
-        /// How many drives it was formed with.
+        /// The existing number of drives.
         of: u16,
-        /// How many were asked for.
         asked: u16,
     },
 }
@@ -87,18 +71,18 @@ fn list(paths: &[PathBuf]) -> String {
     paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ")
 }
 
-/// What a start does with the directories.
+/// What to do with each directory.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// How many drives belong together.
+    /// The total number of drives.
     pub of: u16,
-    /// The directories that are drives already: numbers, and who they are.
+    /// The numbers and identities of the existing drives.
     pub present: Vec<(u16, Identity)>,
-    /// Numbers of the directories that fresh drives are to be made in.
+    /// The numbers of the drives to format.
     pub fresh: Vec<u16>,
-    /// Directories that are there and cannot be read: numbers, and why. Together with the fresh ones at most m.
+    /// The numbers of the unreadable drives, with their errors. Together with `fresh` there are at most m.
     pub failing: Vec<(u16, String)>,
-    /// Whether the cluster exists, so that an empty log would be a lost one.
+    /// Whether the cluster exists. If so, an empty log means that it was lost.
     pub formed: bool,
 }
 
@@ -107,7 +91,7 @@ pub fn path(dir: &Path, number: u16) -> PathBuf {
     dir.join(format!("drive-{number}"))
 }
 
-/// Looks at a server's directory and decides. Changes nothing.
+/// Inspects the directories below `dir` and plans the start.
 pub fn plan(files: &dyn Files, dir: &Path, asked: Option<u16>) -> Result<Plan, StartError> {
     let mut numbers: Vec<u16> = match files.list(dir) {
         Ok(entries) => entries.iter().filter_map(|entry| entry.name.strip_prefix("drive-")?.parse().ok()).collect(),
@@ -172,7 +156,7 @@ pub fn plan(files: &dyn Files, dir: &Path, asked: Option<u16>) -> Result<Plan, S
     Ok(Plan { of, present, fresh: missing, failing, formed })
 }
 
-/// An error with what caused it.
+/// Formats an error and its causes on one line.
 pub fn in_one_line(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| cause.source());
     causes.fold(error.to_string(), |line, cause| format!("{line}: {cause}"))
@@ -233,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_place_is_formed() {
+    fn empty_directory_is_bootstrapped() {
         let dir = tempfile::tempdir().unwrap();
         let plan = plan(&RealFiles, &dir.path().join("not there"), None).unwrap();
         assert_eq!((plan.of, plan.present, plan.formed), (6, vec![], false));
@@ -241,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn up_to_m_drives_may_be_missing_even_the_last_ones() {
+    fn up_to_m_drives_may_be_missing() {
         for missing in [vec![], vec![3], vec![5, 6], vec![1, 2]] {
             let dir = made(6, &missing, Formation::Formed);
             let plan = plan(&RealFiles, dir.path(), None).unwrap();
@@ -256,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_cannot_be_read_counts_with_the_missing_and_is_not_replaced() {
+    fn unreadable_drive_counts_toward_m_and_is_not_replaced() {
         let fail = |dir: &Path, number: u16| {
             let json = path(dir, number).join("drive.json");
             std::fs::remove_file(&json).unwrap();
@@ -269,14 +253,14 @@ mod tests {
         assert!(matches!(&found.failing[..], [(2, why)] if why.contains("drive-2")), "{:?}", found.failing);
         fail(dir.path(), 6);
         let refused = plan(&RealFiles, dir.path(), None).unwrap_err().to_string();
-        assert!(refused.contains("drive-2"), "three are more than two: {refused}");
+        assert!(refused.contains("drive-2"), "three unavailable drives exceed m = 2: {refused}");
         let dir = made(6, &[], Formation::Forming);
         fail(dir.path(), 2);
-        assert!(plan(&RealFiles, dir.path(), None).is_err(), "nothing is begun on a disk that fails");
+        assert!(plan(&RealFiles, dir.path(), None).is_err(), "no bootstrap on a failing disk");
     }
 
     #[test]
-    fn a_formation_that_was_cut_short_goes_on() {
+    fn interrupted_bootstrap_resumes() {
         let dir = made(6, &[2, 3, 4, 5, 6], Formation::Forming);
         let plan = plan(&RealFiles, dir.path(), None).unwrap();
         assert_eq!((plan.of, plan.formed, numbers(&plan)), (6, false, vec![1]));
@@ -284,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_differs_is_refused() {
+    fn different_drive_count_is_refused() {
         let dir = made(4, &[], Formation::Formed);
         assert!(plan(&RealFiles, dir.path(), Some(4)).is_ok());
         assert!(plan(&RealFiles, dir.path(), None).is_ok_and(|plan| plan.of == 4));
@@ -292,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_and_copies_are_refused() {
+    fn foreign_and_copied_drives_are_refused() {
         let dir = made(6, &[6], Formation::Formed);
         make(dir.path(), 6, identity(8, 6, 6, Formation::Formed));
         assert!(matches!(plan(&RealFiles, dir.path(), None), Err(StartError::TwoClusters { .. })));
@@ -302,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_whose_drives_are_all_gone_is_no_fresh_one() {
+    fn cluster_with_all_drives_missing_is_not_bootstrapped_again() {
         let dir = tempfile::tempdir().unwrap();
         Credentials::draw(&SystemEntropy).write(dir.path()).unwrap();
         assert!(matches!(plan(&RealFiles, dir.path(), None), Err(StartError::AllGone { .. })));

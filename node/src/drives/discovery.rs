@@ -1,15 +1,15 @@
-//! What lies in the directories that a server is given, and what a start makes of it. Decided before anything is touched, so
-//! that a refused start leaves everything as it was.
+//! Inspects the directories given to `cairn server` and plans the start. Inspection changes nothing, so a refused start
+//! leaves the directories untouched.
 //!
 //! ```text
-//! drives of one cluster and one machine  -> started, in any order, under any paths
-//! not there, empty, or not answering     -> started without, and said
-//! nothing but empty directories          -> refused, unless a cluster is to be formed
-//! another cluster's, a copy, foreign     -> refused, in one line
+//! drives of one cluster and one machine        -> start, in any order and under any paths
+//! a missing, empty or unreadable directory     -> start without it, and warn
+//! only empty directories                       -> refuse, unless --form is given
+//! another cluster's drive, a copy, other files -> refuse
 //! ```
 //!
-//! An empty directory beside drives is never filled by a guess: it may be a disk that is not mounted. `cairn drive replace`
-//! says whose place a fresh disk takes.
+//! An empty directory next to existing drives is never formatted automatically, because it may be an unmounted disk.
+//! `cairn drive replace` formats it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,58 +20,36 @@ use cairn_storage_node::{DirError, DriveDir, Formation, Identity, Inspect};
 
 use crate::drives::dev_layout::in_one_line;
 
-/// Why the directories cannot be started on. Nothing was changed.
+/// The directories do not allow a start. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// A directory holds what is no drive of this release's.
+    /// A directory does not hold a drive that this release can open.
     #[error(transparent)]
     Dir(#[from] DirError),
-    /// A directory is named twice, perhaps under two paths.
-    #[error("{first} and {second} are one directory")]
-    NamedTwice {
-        /// One name of it.
-        first: PathBuf,
-        /// The other.
-        second: PathBuf,
-    },
-    /// Two of the directories hold drives of different clusters.
+    /// A directory is listed twice, possibly under different paths.
+    #[error("{first} and {second} are the same directory")]
+    NamedTwice { first: PathBuf, second: PathBuf },
+    /// The drives belong to different clusters.
     #[error("{first} and {second} are drives of different clusters")]
-    TwoClusters {
-        /// One of them.
-        first: PathBuf,
-        /// The other.
-        second: PathBuf,
-    },
-    /// Two of the directories hold drives of different machines.
-    #[error("{first} and {second} are drives of different machines of one cluster")]
-    TwoNodes {
-        /// One of them.
-        first: PathBuf,
-        /// The other.
-        second: PathBuf,
-    },
-    /// Two of the directories hold the same drive: one is a copy.
-    #[error("{first} and {second} hold the same drive: one of them is a copy, move it away")]
-    Copy {
-        /// One of them.
-        first: PathBuf,
-        /// The other.
-        second: PathBuf,
-    },
-    /// None of the directories holds a drive, and nobody said that a cluster is to be formed.
+    TwoClusters { first: PathBuf, second: PathBuf },
+    /// The drives belong to different nodes.
+    #[error("{first} and {second} are drives of different machines of the same cluster")]
+    TwoNodes { first: PathBuf, second: PathBuf },
+    /// One directory is a copy of another.
+    #[error("{first} and {second} hold the same drive: one of them is a copy; move it away")]
+    Copy { first: PathBuf, second: PathBuf },
+    /// There is no drive, and `--form` was not given.
     #[error(
-        "none of these directories holds a drive: {}. Are the disks mounted? --form begins a new cluster on them",
+        "none of these directories holds a drive: {}. Are the disks mounted? To create a new cluster on \
+         them, use --form",
         list(.0)
     )]
     NothingHere(Vec<PathBuf>),
-    /// A cluster is to be formed where one is.
-    #[error("{path} is a drive of a cluster that exists: start without --form")]
-    Formed {
-        /// One of its drives.
-        path: PathBuf,
-    },
-    /// A cluster was being formed when the start was cut short.
-    #[error("the forming of a cluster on these directories was cut short: start once more with --form")]
+    /// `--form` was given, but a cluster exists.
+    #[error("{path} is a drive of an existing cluster: start without --form")]
+    Formed { path: PathBuf },
+    /// An earlier bootstrap was interrupted.
+    #[error("the creation of a cluster on these directories was interrupted: start again with --form")]
     Unfinished,
 }
 
@@ -79,31 +57,29 @@ fn list(paths: &[PathBuf]) -> String {
     paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ")
 }
 
-/// What a start does with the directories.
+/// What to do with each directory.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Found {
-    /// Those that hold a drive, and who each is.
+    /// The existing drives.
     pub present: Vec<(PathBuf, Identity)>,
-    /// Those that a drive is to be made in, because a cluster is formed.
+    /// The directories to format for a new cluster.
     pub fresh: Vec<PathBuf>,
-    /// Those that are gone without, and why.
+    /// The directories that the server starts without.
     pub without: Vec<Without>,
-    /// Whether the cluster exists, so that an empty log would be a lost one.
+    /// Whether the cluster exists. If so, an empty log means that it was lost.
     pub formed: bool,
 }
 
-/// A directory that a start goes without.
+/// A directory that holds no usable drive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Without {
-    /// Where it is.
     pub path: PathBuf,
-    /// Why.
     pub why: String,
-    /// Whether a disk is there and fails, so that it may be any drive.
+    /// Whether it returned an I/O error, in which case it may hold any of the drives.
     pub fails: bool,
 }
 
-/// Looks at the directories and decides. Changes nothing.
+/// Inspects the directories and plans the start.
 pub fn look(files: &dyn Files, paths: &[PathBuf], form: bool) -> Result<Found, StartError> {
     named_once(paths)?;
     let mut found = Found { present: Vec::new(), fresh: Vec::new(), without: Vec::new(), formed: false };
@@ -112,7 +88,7 @@ pub fn look(files: &dyn Files, paths: &[PathBuf], form: bool) -> Result<Found, S
         match DriveDir::inspect(files, path) {
             Ok(Inspect::Drive { identity, .. }) => found.present.push((path.clone(), identity)),
             Ok(Inspect::Missing | Inspect::Empty) if form => found.fresh.push(path.clone()),
-            Ok(Inspect::Missing) => found.without.push(without("is not there", false)),
+            Ok(Inspect::Missing) => found.without.push(without("does not exist", false)),
             Ok(Inspect::Empty) => found.without.push(without("is empty", false)),
             Ok(Inspect::Foreign(names)) => return Err(DirError::Foreign { path: path.clone(), names }.into()),
             Ok(Inspect::Corrupt(what)) => return Err(DirError::Corrupt { file: path.clone(), what }.into()),
@@ -136,11 +112,11 @@ pub fn look(files: &dyn Files, paths: &[PathBuf], form: bool) -> Result<Found, S
     Ok(found)
 }
 
-/// Refuses a directory that is named twice, also under two paths.
+/// Refuses a directory that is listed twice, including under different paths.
 pub fn named_once(paths: &[PathBuf]) -> Result<(), StartError> {
     let mut seen: BTreeMap<PathBuf, &Path> = BTreeMap::new();
     for path in paths {
-        // What is not there yet cannot be resolved; then its name is all there is to go by.
+        // A path that does not exist yet cannot be canonicalized, so compare its absolute form.
         let resolved = std::fs::canonicalize(path).or_else(|_| std::path::absolute(path));
         let resolved = resolved.unwrap_or_else(|_| path.clone());
         if let Some(first) = seen.insert(resolved, path) {
@@ -150,7 +126,7 @@ pub fn named_once(paths: &[PathBuf]) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Refuses drives that are not one machine's, and copies.
+/// Refuses drives of different clusters or nodes, and copies of a drive.
 pub fn belong_together(drives: &[(PathBuf, Identity)]) -> Result<(), StartError> {
     let mut seen: BTreeMap<DriveId, &Path> = BTreeMap::new();
     let Some((first_path, first)) = drives.first() else { return Ok(()) };
@@ -200,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn drives_are_known_by_what_is_on_them_and_gone_without_where_nothing_is() {
+    fn drives_are_identified_by_content_and_empty_directories_are_skipped() {
         let home = tempfile::tempdir().unwrap();
         let mut paths = four(home.path());
         std::fs::remove_dir_all(&paths[3]).unwrap();
@@ -212,12 +188,12 @@ mod tests {
         let ids: Vec<u64> = found.present.iter().map(|(_, identity)| identity.drive.0).collect();
         assert_eq!(ids, [3, 2, 1]);
         let why: Vec<&str> = found.without.iter().map(|without| &*without.why).collect();
-        assert_eq!(why, ["is empty", "is not there"]);
-        assert!(!paths[1].exists(), "looking makes nothing");
+        assert_eq!(why, ["is empty", "does not exist"]);
+        assert!(!paths[1].exists(), "inspection must not create directories");
     }
 
     #[test]
-    fn a_cluster_is_formed_on_request_only_and_never_beside_another() {
+    fn bootstrap_needs_the_flag_and_no_existing_cluster() {
         let home = tempfile::tempdir().unwrap();
         let empty = vec![home.path().join("a"), home.path().join("b")];
         assert!(matches!(look(&RealFiles, &empty, false), Err(StartError::NothingHere(_))));
@@ -232,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_belong_together_is_refused_by_name() {
+    fn mismatched_directories_are_refused_by_path() {
         let home = tempfile::tempdir().unwrap();
         let paths = four(home.path());
         let with = |more: PathBuf| [&paths[..], &[more]].concat();
@@ -251,7 +227,7 @@ mod tests {
         named(look(&RealFiles, &with(copy), false).unwrap_err(), ["disk-2", "copy"]);
         let link = home.path().join("link");
         std::os::unix::fs::symlink(&paths[0], &link).unwrap();
-        named(look(&RealFiles, &with(link), false).unwrap_err(), ["link", "one directory"]);
+        named(look(&RealFiles, &with(link), false).unwrap_err(), ["link", "the same directory"]);
         let foreign = home.path().join("foreign");
         std::fs::create_dir(&foreign).unwrap();
         std::fs::write(foreign.join("holiday.jpg"), b"mine").unwrap();

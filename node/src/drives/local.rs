@@ -1,10 +1,11 @@
-//! The drives of this process: opened, scrubbed, closed.
+//! The chunk stores of this process: opening, scrubbing and closing them.
 //!
 //! ```text
-//! at the start, or taken in -> open, found in every set of drives -> the log has removed it -> closed: its disk can be taken out
+//! opened at startup or added later -> in every drive set -> removed in the metadata -> closed; the disk can be detached
 //! ```
-//! One that cannot be opened is stood in for by a store that says why. Its chunks may be whole, so nobody calls it lost;
-//! the others serve around it.
+//!
+//! A drive that cannot be opened is represented by a placeholder that returns the error. Its chunks may be intact, so
+//! it is not declared lost; reads use the other drives.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,56 +18,55 @@ use cairn_storage_node::{DamageSink, Drive, DriveOptions, FailedDrive, IndexKind
 use futures::future::join_all;
 
 use crate::drives::fullness_log::FullnessLog;
+use crate::drives::locked::Failing;
+use crate::drives::locked::Rooms;
 use crate::drives::topology::Away;
-use crate::runtime::Parts;
-use crate::runtime::storage::{Failing, Rooms};
+use crate::environment::Parts;
 
-/// What heads of chunks may take of memory, for each drive.
+/// The size of each drive's cache of chunk headers.
 const HEAD_CACHE_BYTES: usize = 4 << 20;
 
-/// How often it is looked whether a drive's files are still there.
+/// How often each drive checks that its files still exist.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// How long a drive may take to be closed.
 const CLOSING_MAX: Duration = Duration::from_secs(20);
 
-/// The drives of this process: those that it was started with, and those that it has taken in since.
+/// The drives that this process opened at startup or added later.
 #[derive(Debug)]
 pub struct OwnDrives {
-    held: Mutex<Vec<Held>>,
+    entries: Mutex<Vec<Held>>,
     failed: Vec<Arc<FailedDrive>>,
-    /// Where others find them.
+    /// The drive sets returned by `stores`, which are kept up to date.
     sets: Mutex<Vec<Arc<Drives>>>,
     notices: Vec<String>,
 }
 
-/// A drive that is open.
+/// An open drive.
 #[derive(Debug)]
 struct Held {
     drive: Arc<Drive>,
-    /// What others find in its place: itself, until another drive has taken that.
+    /// What the drive sets hold: the drive itself or, once it has been replaced, a placeholder.
     shown: Arc<dyn ChunkStore>,
     scrub: Option<Scrub>,
     taken_in: bool,
     replaced: bool,
 }
 
-/// More drives cannot be opened than may be: serving would answer most reads with an error. Nothing was changed on them;
-/// mend what the reasons say, and start again.
+/// More drives failed to open than the data survives, so most reads would fail. Nothing was changed on them.
 #[derive(Debug, thiserror::Error)]
 #[error("{} drives cannot be used, and at most {most} may be missing: {}", failed.len(), failed.join("; "))]
 pub struct TooManyFailed {
-    /// Where they are, and why.
+    /// The path and the error of each drive.
     pub failed: Vec<String>,
-    /// How many may.
+    /// The number that may fail.
     pub most: usize,
 }
 
 impl OwnDrives {
-    /// Opens the chunk stores of every drive; at most so many of them may fail or be away.
+    /// Opens every drive. Fails if more than `failing_max` are unusable or missing.
     pub fn open(parts: &Parts, rooms: &Rooms, away: &[Away], failing_max: usize) -> Result<Self, TooManyFailed> {
         let options = options(parts);
-        let (mut held, mut out_of_use, mut notices) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut entries, mut out_of_use, mut notices) = (Vec::new(), Vec::new(), Vec::new());
         let mut failed = Vec::new();
         for Failing { path, drive, why } in rooms.failing() {
             failed.push(format!("{}: {why}", path.display()));
@@ -75,8 +75,8 @@ impl OwnDrives {
             out_of_use.push(Arc::new(FailedDrive::new(drive, path, error)));
         }
         for Away { drive, label } in away {
-            failed.push(format!("{label} (drive {drive}) is not here"));
-            let error = OpenError::Directory { drive: *drive, why: "it is not here".to_owned() };
+            failed.push(format!("{label} (drive {drive}) is missing"));
+            let error = OpenError::Directory { drive: *drive, why: "the drive is missing".to_owned() };
             out_of_use.push(Arc::new(FailedDrive::new(*drive, Path::new(label), error)));
         }
         for dir in rooms.dirs().iter().chain(rooms.moved()) {
@@ -85,7 +85,7 @@ impl OwnDrives {
                     let lacks = drive.report().fitness.map_or_else(Vec::new, |fitness| fitness.lacks());
                     let path = dir.path().display();
                     notices.extend(lacks.into_iter().map(|lacks| format!("the filesystem of {path}: {lacks}")));
-                    held.push(Held { shown: drive.clone(), drive, scrub: None, taken_in: false, replaced: false });
+                    entries.push(Held { shown: drive.clone(), drive, scrub: None, taken_in: false, replaced: false });
                 }
                 Err(error) => {
                     let drive = FailedDrive::new(dir.identity().drive, dir.path(), error);
@@ -98,37 +98,37 @@ impl OwnDrives {
             return Err(TooManyFailed { failed, most: failing_max });
         }
         notices.extend(failed.into_iter().map(|failed| format!("a drive cannot be used: {failed}")));
-        Ok(Self { held: Mutex::new(held), failed: out_of_use, sets: Mutex::default(), notices })
+        Ok(Self { entries: Mutex::new(entries), failed: out_of_use, sets: Mutex::default(), notices })
     }
 
-    fn held(&self) -> MutexGuard<'_, Vec<Held>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn entries(&self) -> MutexGuard<'_, Vec<Held>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn sets(&self) -> MutexGuard<'_, Vec<Arc<Drives>>> {
         self.sets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A set of the drives as others use them, those that failed among them. Whoever is taken in joins it, and whoever is let go
-    /// leaves it.
+    /// Returns a new set of the local drives, including placeholders. Drives that are added or closed later are
+    /// reflected in it.
     pub fn stores(&self) -> Arc<Drives> {
         let failed = self.failed.iter().map(|drive| drive.clone() as Arc<dyn ChunkStore>);
-        let set = Drives::new(self.held().iter().map(|held| held.shown.clone()).chain(failed));
+        let set = Drives::new(self.entries().iter().map(|entry| entry.shown.clone()).chain(failed));
         self.sets().push(set.clone());
         set
     }
 
-    /// Those that are open.
+    /// The open drives.
     pub fn opened(&self) -> Vec<Arc<Drive>> {
-        self.held().iter().map(|held| held.drive.clone()).collect()
+        self.entries().iter().map(|entry| entry.drive.clone()).collect()
     }
 
-    /// Those that were taken in since the start.
+    /// The drives added since startup.
     pub fn taken_in(&self) -> Vec<Arc<Drive>> {
-        self.held().iter().filter(|held| held.taken_in).map(|held| held.drive.clone()).collect()
+        self.entries().iter().filter(|entry| entry.taken_in).map(|entry| entry.drive.clone()).collect()
     }
 
-    /// Those that could not be opened, and where they are.
+    /// The drives that could not be opened.
     pub fn failed(&self) -> Vec<(DriveId, PathBuf)> {
         self.failed.iter().map(|drive| (drive.drive(), drive.path().to_owned())).collect()
     }
@@ -139,67 +139,70 @@ impl OwnDrives {
         counts.filter(|(_, damaged)| *damaged > 0).collect()
     }
 
-    /// What a person should know of them.
+    /// Warnings for the operator from opening the drives.
     pub fn notices(&self) -> &[String] {
         &self.notices
     }
 
-    /// How many there are, those that failed among them.
+    /// The number of drives, including those that could not be opened.
     pub fn count(&self) -> usize {
-        self.held().len() + self.failed.len()
+        self.entries().len() + self.failed.len()
     }
 
-    /// Has every drive read back what it holds, on a schedule, and tell repair what is not sound.
+    /// Starts the periodic scrub and the health monitor of every drive. Damage is reported to repair.
     pub fn start_scrubs(&self, parts: &Parts, damage: &Arc<Damage>) {
-        for held in &mut *self.held() {
-            assert!(held.scrub.is_none(), "a drive is scrubbed once");
-            held.scrub = Some(start_scrub(&held.drive, parts, damage));
-            look_after(&held.drive, parts);
+        for entry in &mut *self.entries() {
+            assert!(entry.scrub.is_none(), "the scrub is already running");
+            entry.scrub = Some(start_scrub(&entry.drive, parts, damage));
+            look_after(&entry.drive, parts);
         }
     }
 
-    /// Another drive is one of this process from now on.
+    /// Adds a drive while the process runs.
     pub fn take_in(&self, drive: Arc<Drive>, parts: &Parts, damage: &Arc<Damage>) {
         self.show(drive.clone());
         let scrub = Some(start_scrub(&drive, parts, damage));
         look_after(&drive, parts);
-        self.held().push(Held { shown: drive.clone(), drive, scrub, taken_in: true, replaced: false });
+        self.entries().push(Held { shown: drive.clone(), drive, scrub, taken_in: true, replaced: false });
     }
 
-    /// Others find this in the place of a drive from now on.
+    /// Substitutes a placeholder for a replaced drive.
     pub fn stand_in(&self, store: Arc<FailedDrive>) {
-        let mut held = self.held();
-        if let Some(held) = held.iter_mut().find(|held| held.drive.drive() == store.drive()) {
-            (held.shown, held.replaced) = (store.clone(), true);
+        let mut entries = self.entries();
+        if let Some(entry) = entries.iter_mut().find(|entry| entry.drive.drive() == store.drive()) {
+            (entry.shown, entry.replaced) = (store.clone(), true);
         }
         self.show(store);
     }
 
-    /// Whether another drive has taken its place.
+    /// Whether another drive has replaced this one.
     pub fn is_replaced(&self, drive: DriveId) -> bool {
-        self.held().iter().any(|held| held.drive.drive() == drive && held.replaced)
+        self.entries().iter().any(|entry| entry.drive.drive() == drive && entry.replaced)
     }
 
     fn show(&self, store: Arc<dyn ChunkStore>) {
         self.sets().iter().for_each(|set| set.insert(store.clone()));
     }
 
-    /// Closes a drive that nobody needs any more, so that its disk can be taken out. Nothing happens where it is not open.
+    /// Closes a drive that is no longer needed, so that its disk can be detached. Does nothing if it is not open.
     pub async fn let_go(&self, drive: DriveId) {
-        let held = self.held().extract_if(.., |held| held.drive.drive() == drive).next();
-        let Some(Held { drive, shown, scrub, .. }) = held else { return };
+        let entry = self.entries().extract_if(.., |entry| entry.drive.drive() == drive).next();
+        let Some(Held { drive, shown, scrub, .. }) = entry else { return };
         self.sets().iter().for_each(|set| set.remove_this(&shown));
         let path = drive.dir().path().display().to_string();
         match close_drive(drive, scrub).await {
-            Ok(()) => tracing::info!(path, "a drive is closed that is not used any more: its disk can be taken out"),
-            Err(error) => tracing::info!(path, %error, "a drive is given up that is not used any more"),
+            Ok(()) => tracing::info!(path, "closed a drive that is no longer used; its disk can be detached"),
+            Err(error) => {
+                tracing::info!(path, %error, "released a drive that is no longer used, but could not close it cleanly")
+            }
         }
     }
 
-    /// Closes every one, so that the next start has nothing to scan. One that cannot be closed keeps no other from it.
+    /// Closes every drive, so that the next start needs no recovery scan. A failure on one drive does not affect the
+    /// others.
     pub async fn close(&self) -> anyhow::Result<()> {
-        let held = std::mem::take(&mut *self.held());
-        let closing = held.into_iter().map(async |Held { drive, scrub, .. }| {
+        let entries = std::mem::take(&mut *self.entries());
+        let closing = entries.into_iter().map(async |Held { drive, scrub, .. }| {
             let path = drive.dir().path().display().to_string();
             close_drive(drive, scrub).await.err().map(|error| format!("{path}: {error}"))
         });
@@ -209,7 +212,7 @@ impl OwnDrives {
     }
 }
 
-/// Closes one drive. One that cannot be closed, or hangs, is recovered by whoever opens it next.
+/// Closes one drive. If that fails or times out, the next open recovers it.
 async fn close_drive(drive: Arc<Drive>, scrub: Option<Scrub>) -> Result<(), ChunkError> {
     let id = drive.drive();
     let closing = async {
@@ -218,11 +221,10 @@ async fn close_drive(drive: Arc<Drive>, scrub: Option<Scrub>) -> Result<(), Chun
         }
         drive.close().await
     };
-    let hangs = |_| Err(ChunkError::Unavailable(id, Arc::from(format!("it does not answer within {CLOSING_MAX:?}"))));
+    let hangs = |_| Err(ChunkError::Unavailable(id, Arc::from(format!("timed out after {CLOSING_MAX:?}"))));
     tokio::time::timeout(CLOSING_MAX, closing).await.unwrap_or_else(hangs)
 }
 
-/// How drives are opened.
 pub fn options(parts: &Parts) -> DriveOptions {
     let index = parts
         .index_cache_mib
@@ -230,13 +232,12 @@ pub fn options(parts: &Parts) -> DriveOptions {
     DriveOptions { shell: parts.shell, index, head_cache_bytes: HEAD_CACHE_BYTES, ..DriveOptions::default() }
 }
 
-/// Has one drive read back what it holds, on a schedule, and tell repair what is not sound.
 fn start_scrub(drive: &Arc<Drive>, parts: &Parts, damage: &Arc<Damage>) -> Scrub {
     let sink = Arc::new(ToRepair(damage.clone()));
     Scrub::start(drive.clone(), ScrubConfig::default(), sink, parts.clock.clone())
 }
 
-/// Looks after one drive for as long as it is open. Simulated files do not vanish, and are not looked for.
+/// Monitors a drive's files and free space while it is open. Skipped in simulations, where files do not disappear.
 fn look_after(drive: &Arc<Drive>, parts: &Parts) {
     if parts.shell == Shell::Thread {
         let drive = Arc::downgrade(drive);
@@ -254,16 +255,17 @@ fn look_after(drive: &Arc<Drive>, parts: &Parts) {
     }
 }
 
-/// What a scrub finds wrong it has read back on the device: nobody has to look again.
+/// Forwards damage from a scrub to repair. The scrub read the device, so no second check is needed.
 #[derive(Debug)]
 struct ToRepair(Arc<Damage>);
 
 impl DamageSink for ToRepair {
     fn damaged(&self, chunk: ChunkName, drive: DriveId, error: &ChunkError) {
-        // A drive that cannot say has lost nothing yet. Which chunks the log names it says when it is read.
+        // Only corruption counts: an I/O error does not show that the chunk is lost. Repair checks later whether the
+        // chunk is referenced.
         let found = Found { write: chunk.write, index: LogIndex(0) };
         if matches!(error, ChunkError::Damaged { .. }) && !self.0.note((chunk.stripe, chunk.position), found) {
-            tracing::warn!(%chunk, %drive, "too much is damaged to remember all of it: the next scrub finds it again");
+            tracing::warn!(%chunk, %drive, "too many damaged chunks to track; the next scrub will report this one again");
         }
     }
 }

@@ -1,7 +1,8 @@
-//! Keeps the drives that the operation log lies on in agreement with what the log says of this node's drives, while the
-//! process runs: one that was declared lost or removed leaves the roster, a fresh one joins it, and as many copies are made
-//! as the profiles and the number of voters ask for. Runs of rows go where the log goes. A drive that nobody needs any more is
-//! closed once none of this lies on it.
+//! Reconciles the drives that hold the operation log with the drive states in the metadata.
+//!
+//! Lost and removed drives leave the log's drive set, and new drives join it. The number of copies follows from the
+//! profiles and the number of voters. Runs are stored on the same drives as the log. A drive that is no longer needed
+//! is closed once it holds neither.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -23,23 +24,22 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::drives::local::OwnDrives;
-use crate::runtime::storage::Core;
 
-/// How often the two are compared when nobody asks for it. A drive that is declared lost holds nothing up meanwhile.
+/// The interval between reconciliations. It can be long, because a lost drive does not block the log meanwhile.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// Why the log does not lie on the drives that it should lie on. It is tried again.
+/// A reconciliation failed and will be retried.
 #[derive(Debug, thiserror::Error)]
 pub enum SettleError {
-    /// The rows cannot be read.
+    /// The metadata cannot be read.
     #[error(transparent)]
     Rows(#[from] RowError),
-    /// The log cannot change its roster now.
-    #[error("the operation log keeps its roster: {0}")]
+    /// The log refused the change.
+    #[error("cannot change the drives of the operation log: {0}")]
     Roster(#[from] ChangeError),
 }
 
-/// Where one drive's part of the log and runs of rows lie.
+/// Where a drive stores the log and the runs.
 #[derive(Debug, Clone)]
 struct Here {
     dir: PathBuf,
@@ -47,21 +47,22 @@ struct Here {
     reserve: Arc<Reserve>,
 }
 
-/// The log's drives, kept as the log says.
+/// The reconciler for the log's drives.
 #[derive(Debug)]
 pub struct LogDrives {
     log: OpLog,
     metadata: MetadataNode,
     client: Client,
     node: NodeId,
-    /// How many drives may be lost at least, whatever the profiles say. None where the process is alone.
+    /// A lower bound for the number of drive losses to survive, regardless of the profiles. `None` on a standalone
+    /// server.
     parity_least: Option<u8>,
     reserves: Arc<Reserves>,
     here: Mutex<BTreeMap<DriveId, Here>>,
     wake: Notify,
 }
 
-/// What the roster should be made of.
+/// The desired drive set and number of copies.
 #[derive(Debug, PartialEq, Eq)]
 struct Wanted {
     leaving: BTreeSet<DriveId>,
@@ -69,7 +70,7 @@ struct Wanted {
     copies: u8,
 }
 
-/// What the log knows, and what is so here.
+/// The input of one decision.
 #[derive(Debug, Clone, Copy)]
 struct Known<'a> {
     node: NodeId,
@@ -77,7 +78,7 @@ struct Known<'a> {
     parity: u8,
     voters: usize,
     here: &'a BTreeSet<DriveId>,
-    /// Drives that the log has left.
+    /// Drives that the log has stopped using because of errors.
     failed: &'a BTreeSet<DriveId>,
     alone: bool,
 }
@@ -86,18 +87,18 @@ impl Wanted {
     fn of(known: Known<'_>) -> Self {
         let gone = |drive: &DriveId, row: &DriveRow| match row.state {
             DriveState::Removed => true,
-            // A node that was given up and came back has drives that are lost until they are counted again.
+            // When a node returns after its drives were declared lost, they stay lost until repair has scanned them.
             DriveState::Lost => known.alone || !known.here.contains(drive) || known.failed.contains(drive),
             _ => false,
         };
-        // What was moved to another node has left this one.
+        // A drive that was moved to another node leaves too.
         let leaves = |drive: &DriveId, row: &DriveRow| row.node != known.node || gone(drive, row);
         let (leaving, staying): (Vec<_>, Vec<_>) = known.drives.iter().partition(|(drive, row)| leaves(drive, row));
         let mut leaving: BTreeSet<DriveId> = leaving.into_iter().map(|(drive, _)| *drive).collect();
         let staying = staying.into_iter().map(|(drive, _)| *drive).chain(known.here.iter().copied());
         let mut staying: BTreeSet<DriveId> = staying.filter(|drive| !leaving.contains(drive)).collect();
         if staying.is_empty() {
-            // A node that was drained whole has a part in the log until it is removed, and no other place for it.
+            // A fully drained node remains a Raft member until it is removed, and has no other place for its log.
             let kept = |drive: &DriveId| known.here.contains(drive) && !known.failed.contains(drive);
             (staying, leaving) = leaving.into_iter().partition(kept);
         }
@@ -107,21 +108,19 @@ impl Wanted {
 }
 
 impl LogDrives {
-    /// For the drives of these directories. `parity_least`: what a node of a cluster reckons with, whatever the profiles say.
-    pub fn new(core: &Core, client: Client, parity_least: Option<u8>) -> Self {
-        Self {
-            log: core.log.clone(),
-            metadata: core.node.clone(),
-            client,
-            node: core.identity.node,
-            parity_least,
-            reserves: core.reserves.clone(),
-            here: Mutex::default(),
-            wake: Notify::new(),
-        }
+    /// Creates a reconciler without drives. `min_parity` is `None` on a standalone server.
+    pub fn new(
+        log: OpLog,
+        metadata: MetadataNode,
+        reserves: Arc<Reserves>,
+        node: NodeId,
+        client: Client,
+        parity_least: Option<u8>,
+    ) -> Self {
+        Self { log, metadata, client, node, parity_least, reserves, here: Mutex::default(), wake: Notify::new() }
     }
 
-    /// Another drive is here.
+    /// Makes a local drive available to the log.
     pub fn add(&self, dir: &DriveDir) {
         let here = Here { dir: dir.path().to_owned(), runs: dir.runs(), reserve: dir.reserve().clone() };
         self.reserves.insert(here.reserve.clone());
@@ -133,7 +132,7 @@ impl LogDrives {
         self.here.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Brings the log's roster into agreement with its rows.
+    /// Reconciles once.
     pub async fn settle(&self) -> Result<(), SettleError> {
         let here = self.here().clone();
         let ids: BTreeSet<DriveId> = here.keys().copied().collect();
@@ -156,7 +155,7 @@ impl LogDrives {
             |(&id, here): (&DriveId, &Here)| LogDrive { id, dir: here.dir.clone(), files: here.reserve.clone() };
         let change = RosterChange { here: staying.iter().map(drive).collect(), leaving, copies_wanted: copies };
         self.log.change_roster(change).await?;
-        // Those that the log writes to come first; a run goes to as many as the log does.
+        // Prefer the drives that the log writes to, and keep as many copies of a run as of the log.
         let quorum = self.log.stats().epoch.quorum.clone();
         let (first, last): (Vec<_>, Vec<_>) = staying.into_iter().partition(|(drive, _)| quorum.contains(*drive));
         let directories: Vec<PathBuf> = first.into_iter().chain(last).map(|(_, here)| here.runs).collect();
@@ -171,8 +170,7 @@ impl LogDrives {
         self.parity_least.is_none()
     }
 
-    /// Closes drives that nobody needs any more and that the log does not lie on: those that were removed, and those that are lost for
-    /// good once everything that they held is elsewhere.
+    /// Closes drives that the log no longer uses and that are either removed, or permanently lost and fully rebuilt.
     async fn let_go(&self, own: &OwnDrives) -> Result<(), SettleError> {
         let mut unused = BTreeSet::new();
         {
@@ -181,7 +179,7 @@ impl LogDrives {
             for (drive, row) in drive_states(&view)?.into_iter().filter(|(drive, _)| !quorum.contains(*drive)) {
                 let gone = match row.state {
                     DriveState::Removed => true,
-                    // A node's drive that answers again is believed again, unless another one has its place.
+                    // In a cluster, a lost drive that responds again returns to service unless it was replaced.
                     DriveState::Lost if self.is_alone() || own.is_replaced(drive) => {
                         DriveLedgerRow::get(&view, &drive)?.is_none_or(|ledger| ledger.chunks == 0)
                     }
@@ -202,7 +200,7 @@ impl LogDrives {
         Ok(())
     }
 
-    /// Does so for as long as the process runs, and lets those of its drives go that nobody needs.
+    /// Reconciles and releases unused drives periodically, until `stop` is cancelled.
     pub async fn keep(self: Arc<Self>, own: Arc<OwnDrives>, stop: CancellationToken) {
         let mut said = String::new();
         loop {
@@ -225,7 +223,7 @@ impl LogDrives {
                 Err(error) => {
                     let now = error.to_string();
                     if now != said {
-                        tracing::warn!(%error, "the drives of the operation log are not what they should be");
+                        tracing::warn!(%error, "cannot reconcile the drives of the operation log; will retry");
                         said = now;
                     }
                 }
@@ -234,7 +232,7 @@ impl LogDrives {
     }
 }
 
-/// The most drives that any profile survives the loss of.
+/// The highest parity of any profile.
 fn parity(rows: &impl RowSource) -> Result<u8, RowError> {
     let table = Table::Profile;
     let (mut most, mut failed) = (0, None);
@@ -274,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_drives_leave_and_a_node_that_was_given_up_keeps_its_own() {
+    fn lost_drives_leave_unless_their_node_has_returned() {
         let rows = drives(&[
             (1, DriveState::Active),
             (2, DriveState::Lost),
@@ -285,7 +283,7 @@ mod tests {
         let known =
             Known { node: NodeId(1), drives: &rows, parity: 2, voters: 1, here: &here, failed: &failed, alone: true };
         let wanted = Wanted { leaving: ids(&[2, 3]), staying: ids(&[1, 4, 5]), copies: 3 };
-        assert_eq!(Wanted::of(known), wanted, "drive 4 is away, and nobody called it lost");
+        assert_eq!(Wanted::of(known), wanted, "drive 4 is missing but not declared lost");
         let wanted = Wanted { leaving: ids(&[3]), staying: ids(&[1, 2, 4, 5]), copies: 2 };
         assert_eq!(Wanted::of(Known { alone: false, voters: 3, ..known }), wanted);
         let failed = ids(&[2]);
@@ -293,9 +291,17 @@ mod tests {
         let rows = drives(&[(1, DriveState::Removed), (2, DriveState::Removed)]);
         let (here, failed) = (ids(&[1, 2]), ids(&[2]));
         let drained = Wanted::of(Known { drives: &rows, here: &here, failed: &failed, alone: false, ..known });
-        assert_eq!((drained.staying, drained.leaving), (ids(&[1]), ids(&[2])), "a node that was drained whole");
+        assert_eq!(
+            (drained.staying, drained.leaving),
+            (ids(&[1]), ids(&[2])),
+            "a fully drained node keeps a drive for its log"
+        );
         let rows = drives(&[(1, DriveState::Active), (4, DriveState::Active)]);
         let wanted = Wanted::of(Known { node: NodeId(9), drives: &rows, here: &ids(&[1, 5]), ..known });
-        assert_eq!((wanted.leaving, wanted.staying), (ids(&[1, 4]), ids(&[5])), "they are in another node now");
+        assert_eq!(
+            (wanted.leaving, wanted.staying),
+            (ids(&[1, 4]), ids(&[5])),
+            "the drives have moved to another node"
+        );
     }
 }

@@ -8,10 +8,9 @@ use std::path::Path;
 
 use cairn_core::{DriveId, NodeId};
 use cairn_repair::census::drive_states;
-use cairn_state_machine::rows::topology::{DriveRow, DriveState};
-use cairn_state_machine::{RowError, RowSource};
-
-use crate::admin::status::nodes::registered;
+use cairn_state_machine::row::{Table, table_end};
+use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
+use cairn_state_machine::{Row, RowError, RowSource};
 
 /// The length of a node id or a drive id in hexadecimal digits.
 const ID_DIGITS: usize = 16;
@@ -107,6 +106,25 @@ impl Names {
             }),
         }
     }
+}
+
+/// The nodes registered in the metadata.
+pub fn registered(rows: &impl RowSource) -> Result<Vec<(NodeId, NodeRow)>, RowError> {
+    let table = Table::Node;
+    let mut found = Vec::new();
+    rows.scan(&[table as u8], Some(&table_end(table)), &mut |key, value| {
+        let id = key[1..].try_into().map(NodeId::from_bytes);
+        found.push((id, NodeRow::decode(key, value)));
+        std::ops::ControlFlow::Continue(())
+    })?;
+    let mut nodes = Vec::new();
+    for (id, row) in found {
+        let row = row?;
+        if let Ok(id) = id {
+            nodes.push((id, row));
+        }
+    }
+    Ok(nodes)
 }
 
 #[cfg(test)]

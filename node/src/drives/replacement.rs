@@ -1,16 +1,18 @@
-//! Drives that a machine takes in while it runs: a fresh one in the place of one that is lost, or one more.
+//! Adds or replaces a drive while the process runs.
 //!
 //! ```text
-//! an empty directory -> formatted -> opened -> the log: the old one is lost, the fresh one is registered -> it takes chunks
-//!                                                                                  -> the log lies on it, not on the old one
+//! empty directory -> format -> open -> metadata: register it, declare the old drive lost -> it stores chunks
+//!                                                                                        -> the log moves to it
 //! ```
-//! A crash in between leaves a formatted drive that the log does not know; the next start that is given it registers it.
+//!
+//! A crash in between leaves a formatted drive that is not registered. The next start that lists it registers it.
 
 use std::fmt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cairn_admin_api::api::drive::AddedDrive;
 use cairn_core::{ClusterId, DriveId, Drives, Geometry, NodeId};
 use cairn_metadata::Client;
 use cairn_repair::census::drive_states;
@@ -20,77 +22,49 @@ use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState};
 use cairn_state_machine::{Operation, Outcome};
 use cairn_storage_node::{DirError, Drive, DriveDir, Enlistment, FailedDrive, Formation, Identity, Inspect, OpenError};
-use serde::{Deserialize, Serialize};
 
 use crate::drives::local::{OwnDrives, options};
+use crate::drives::locked::Rooms;
 use crate::drives::log_drives::LogDrives;
 use crate::drives::names::{FindDriveError, Names};
 use crate::drives::topology::{label, new_drive};
-use crate::runtime::Parts;
-use crate::runtime::storage::Rooms;
+use crate::environment::Parts;
 
-/// Why a drive is not taken in. Unless it says otherwise, nothing was changed.
+/// A drive was not added. Nothing was changed unless the variant says so.
 #[derive(Debug, thiserror::Error)]
 pub enum TakeInError {
     /// The name of the old drive does not identify one drive of this machine.
     #[error("on this machine, {0}")]
     Find(FindDriveError),
-    /// The old drive is well, and may hold the only copy of something.
-    #[error("{0} answers and takes writes: a drive that is well is not given up")]
-    Well(String),
-    /// Calling one more drive lost would give up what those that are only away still hold.
+    /// The old drive is healthy and may hold the only copy of some data.
     #[error(
-        "{lost} drives are lost and not rebuilt yet, and the data survives the loss of {most}: wait, or bring one back"
+        "{0} is healthy and accepts writes, so it cannot be replaced: use `cairn drive add` and `cairn drive drain`"
     )]
-    TooManyLost {
-        /// How many are.
-        lost: usize,
-        /// How many may be.
-        most: usize,
-    },
-    /// The directory is not there: a disk that is not mounted looks like that.
-    #[error("{0} is not there: mount the fresh disk first")]
+    Well(String),
+    /// Declaring another drive lost could discard data that unreachable drives still hold.
+    #[error(
+        "{lost} drives would be lost and not yet rebuilt, but the data survives the loss of only {most}: \
+         wait for repair, or restore a drive"
+    )]
+    TooManyLost { lost: usize, most: usize },
+    /// The directory does not exist, possibly because its disk is not mounted.
+    #[error("{0} does not exist: mount the new disk first")]
     NotThere(PathBuf),
-    /// It cannot be made a drive of.
+    /// The directory cannot be formatted.
     #[error(transparent)]
     Dir(#[from] DirError),
-    /// It was made a drive, and cannot be opened: take another disk.
+    /// The directory was formatted but cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The log did not take it. The directory is a drive now that nobody knows: empty it, or start with it.
-    #[error("the log refuses: {0}")]
+    /// The state machine refused the drive. The directory stays formatted: empty it, or restart with it.
+    #[error("the drive was refused: {0}")]
     Refused(String),
-    /// The log does not answer; whether the drive was taken in is seen in `cairn drive ls`.
-    #[error("the log does not answer: {0}")]
+    /// The outcome is unknown. `cairn drive ls` shows whether the drive was added.
+    #[error("the metadata is unavailable: {0}")]
     Unavailable(String),
 }
 
-/// What was done.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TakenIn {
-    /// The fresh drive's id.
-    pub drive: String,
-    /// What people call it.
-    pub label: String,
-    /// The drive whose place it took.
-    pub replaced: Option<String>,
-    /// What a person should know.
-    pub notes: Vec<String>,
-}
-
-impl fmt::Display for TakenIn {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.replaced {
-            Some(old) => {
-                writeln!(f, "{} is drive {} and takes the place of {old}, which is lost", self.label, self.drive)?
-            }
-            None => writeln!(f, "{} is drive {}", self.label, self.drive)?,
-        }
-        self.notes.iter().try_for_each(|note| writeln!(f, "  {note}"))
-    }
-}
-
-/// Takes drives in.
+/// Adds and replaces the drives of this node.
 #[derive(Debug)]
 pub struct Newcomers {
     parts: Parts,
@@ -99,16 +73,15 @@ pub struct Newcomers {
     client: Client,
     own: Arc<OwnDrives>,
     drives: Arc<Drives>,
-    /// The node's part in the log, which its drives must know. None where the process is alone.
+    /// The member record to store on each new drive. `None` on a standalone server.
     enlistment: Option<Enlistment>,
     damage: Arc<Damage>,
     log_drives: Arc<LogDrives>,
-    /// One at a time: each counts what is lost before it calls one more lost.
+    /// Serializes replacements, because each one counts the lost drives before it declares another one lost.
     turn: tokio::sync::Mutex<()>,
 }
 
 impl Newcomers {
-    /// For the machine of these directories.
     pub fn new(
         parts: &Parts,
         rooms: &Rooms,
@@ -132,8 +105,8 @@ impl Newcomers {
         }
     }
 
-    /// Makes a drive of an empty directory and has the cluster use it. The old one, where there is one, is lost from then on.
-    pub async fn take_in(&self, old: Option<&str>, new: &Path) -> Result<TakenIn, TakeInError> {
+    /// Formats an empty directory and puts it into service. `old`, if given, is declared lost.
+    pub async fn take_in(&self, old: Option<&str>, new: &Path) -> Result<AddedDrive, TakeInError> {
         let _one = self.turn.lock().await;
         if let Some(covered) = self.client.covered() {
             return Err(TakeInError::Refused(covered.to_string()));
@@ -174,17 +147,17 @@ impl Newcomers {
         }
         self.own.take_in(drive, &self.parts, &self.damage);
         if let Some((old, row)) = old.filter(|_| self.enlistment.is_some()) {
-            // It may still answer, and a node's lost drive that answers is believed again.
-            let error = OpenError::Directory { drive: old, why: "another drive has taken its place".to_owned() };
+            // The old drive may still respond, and in a cluster a lost drive that responds would return to service.
+            let error = OpenError::Directory { drive: old, why: "the drive has been replaced".to_owned() };
             self.own.stand_in(Arc::new(FailedDrive::new(old, Path::new(&row.label), error)));
         }
         self.log_drives.add(&dir);
         let mut notes = Vec::new();
         if let Err(error) = self.log_drives.settle().await {
-            notes.push(format!("{error}; it is tried again"));
+            notes.push(format!("{error}; will retry"));
         }
-        let place = if old.is_some() { "in the place of the old directory" } else { "among the directories" };
-        notes.push(format!("name {} {place} at the next start", new.display()));
+        let place = if old.is_some() { "instead of the old directory" } else { "with the other drives" };
+        notes.push(format!("list {} {place} at the next start", new.display()));
         let is_other_in_service = |drive: DriveId| {
             old.is_none_or(|(old, _)| old != drive)
                 && known.get(&drive).is_some_and(|row| matches!(row.state, DriveState::Active | DriveState::Draining))
@@ -192,7 +165,7 @@ impl Newcomers {
         let others = self.own.opened().into_iter().filter(|open| is_other_in_service(open.dir().identity().drive));
         // The chunk directory, because a drive's own directory may remain on the parent filesystem after an unmount.
         notes.extend(shared_device_note(new, others.map(|open| open.dir().chunks())));
-        Ok(TakenIn {
+        Ok(AddedDrive {
             drive: dir.identity().drive.to_string(),
             label: label(&dir),
             replaced: old.map(|(drive, row)| format!("{} (drive {drive})", row.label)),
@@ -209,14 +182,14 @@ impl Newcomers {
             cluster: self.cluster,
             node: self.node,
             drive: DriveId(self.parts.entropy.next_u64()),
-            // A start that saw nothing but replacements would otherwise take them for the beginning of a cluster.
+            // Otherwise a start that finds only replacements would bootstrap a new cluster on them.
             state: Formation::Formed,
             created: self.parts.clock.wall(),
             slot: None,
         };
         let dir = DriveDir::format(self.parts.files.clone(), path, identity)?;
         if let Some(enlistment) = self.enlistment {
-            // It may be all that is left of the node one day.
+            // This drive may one day be the only one that the node has left.
             dir.enlist(enlistment)?;
         }
         Ok(Arc::new(dir))

@@ -1,7 +1,8 @@
-//! What the log says of this node's drives, brought into agreement with the drives that are there.
+//! Reconciles the drives registered in the metadata with those found at startup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_cluster::RemoteDrive;
@@ -15,70 +16,59 @@ use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState, 
 use cairn_state_machine::{Operation, Outcome, Row};
 use cairn_storage_node::DriveDir;
 
-use crate::peers::Ties;
-use crate::runtime::Beginning;
-use crate::runtime::raft_identity::Part;
-use crate::runtime::storage::Rooms;
+use crate::drives::locked::Rooms;
+use crate::drives::raft_identity::Part;
+use cairn_cluster::Pool;
+use cairn_oplog::Orders;
 
-/// How long the node that a drive was in is given to say that it has it.
+/// How long to wait for the previous owner of a moved drive to show that it still serves it.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
 
 /// The longest drive label that the state machine accepts.
 const PATH_BYTES_MAX: usize = 512;
 
-/// Why the drives do not fit the log.
+/// The drives found do not match the metadata.
 #[derive(Debug, thiserror::Error)]
 pub enum TopologyError {
-    /// The log has written this drive off, and what it held is being rebuilt.
+    /// The drive was declared lost, and its chunks are being rebuilt.
     #[error("{path} holds drive {drive}, which was declared lost and replaced: move it away")]
-    Returned {
-        /// Where it is.
-        path: String,
-        /// Which drive.
-        drive: DriveId,
-    },
-    /// More drives are gone than the data survives.
-    #[error("{} drives are missing and the data survives the loss of {most}: {}", missing.len(), missing.join(", "))]
-    TooManyMissing {
-        /// What people call them.
-        missing: Vec<String>,
-        /// How many may be.
-        most: usize,
-    },
-    /// The log did not take it.
-    #[error("the log refuses to change the drives: {0}")]
+    Returned { path: String, drive: DriveId },
+    /// More drives are missing than the data survives.
+    #[error("{} drives are missing, but the data survives the loss of only {most}: {}", missing.len(), missing.join(", "))]
+    TooManyMissing { missing: Vec<String>, most: usize },
+    /// The state machine refused the change.
+    #[error("cannot register the drive changes: {0}")]
     Refused(String),
 }
 
-/// What becomes of drives that the log knows and that are not here.
+/// What to do about registered drives that are missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Absent {
-    /// They are declared lost.
+    /// Declare them lost.
     WrittenOff,
-    /// They are gone without until they are back, or a person says that they are lost.
+    /// Run without them until they return or an operator declares them lost.
     GoneWithout,
 }
 
-/// A drive that is gone without.
+/// A registered drive that is missing but not declared lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Away {
-    /// Which.
     pub drive: DriveId,
-    /// What people call it.
+    /// Its path.
     pub label: String,
 }
 
-/// What a start changed.
+/// The result of the reconciliation.
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// Drives that are not here and not lost.
+    /// Drives that are missing but not declared lost.
     pub absent: Vec<Away>,
-    /// What a person should know.
+    /// Messages for the operator.
     pub notices: Vec<String>,
 }
 
-/// Declares lost what the log counts on and is not there, where that was asked for, and registers what is there and new.
-/// Doing it again changes nothing.
+/// Reconciles a standalone server: declares missing drives lost if the policy says so, and registers new drives.
+/// Idempotent.
 pub async fn settle(client: &Client, rooms: &Rooms, beginning: &Beginning) -> anyhow::Result<Changes> {
     let view = client.read().await?;
     let known = drive_states(&view)?;
@@ -86,7 +76,7 @@ pub async fn settle(client: &Client, rooms: &Rooms, beginning: &Beginning) -> an
     let mut still_missed = Vec::new();
     for (drive, row) in known.iter().filter(|(_, row)| row.state == DriveState::Lost) {
         if DriveLedgerRow::get(&view, drive)?.is_some_and(|ledger| ledger.chunks > 0) {
-            still_missed.push(format!("{} (drive {drive}, lost before and not rebuilt yet)", row.label));
+            still_missed.push(format!("{} (drive {drive}, lost earlier and not yet rebuilt)", row.label));
         }
     }
     drop(view);
@@ -96,10 +86,9 @@ pub async fn settle(client: &Client, rooms: &Rooms, beginning: &Beginning) -> an
     if let Some((&drive, dir)) = here.iter().find(|(drive, _)| state(drive) == Some(DriveState::Lost)) {
         return Err(TopologyError::Returned { path: dir.path().display().to_string(), drive }.into());
     }
-    // One that was drained, and that nobody has taken away yet. Nothing goes there, and nothing there is missed.
+    // Drained drives that are still attached. They hold nothing that is needed and receive no writes.
     let unused = here.iter().filter(|(drive, _)| state(drive) == Some(DriveState::Removed));
-    let unused =
-        unused.map(|(drive, dir)| format!("{} (drive {drive}) is not used any more: take it away", label(dir)));
+    let unused = unused.map(|(drive, dir)| format!("{} (drive {drive}) is no longer used: detach it", label(dir)));
     let unused: Vec<String> = unused.collect();
     let fails = |drive: &DriveId| rooms.failing().iter().any(|failing| failing.drive == Some(*drive));
     let mut missing: Vec<(DriveId, &DriveRow)> = known
@@ -108,8 +97,8 @@ pub async fn settle(client: &Client, rooms: &Rooms, beginning: &Beginning) -> an
         .map(|(&drive, row)| (drive, row))
         .collect();
     let most = geometry.map_or(0, Geometry::m);
-    // Drives that were declared lost and are still being rebuilt count: calling more drives lost than the data survives
-    // would give up what those that are only away still hold.
+    // Lost drives that are still being rebuilt count too. Declaring more drives lost than the data survives would
+    // discard data that the missing drives still hold.
     let failing = known.keys().filter(|drive| fails(drive)).count();
     let too_many = missing.len() + still_missed.len() + failing > most && !beginning.orders.accept_loss;
     if !missing.is_empty() && too_many {
@@ -119,7 +108,7 @@ pub async fn settle(client: &Client, rooms: &Rooms, beginning: &Beginning) -> an
     let mut absent = Vec::new();
     let away = |(drive, row): (DriveId, &DriveRow)| Away { drive, label: row.label.clone() };
     if client.covered().is_some() {
-        // Nothing can be said in the log: whoever is not here is gone without, and whoever is new waits.
+        // The log is read-only, so run without the missing drives and leave new ones unregistered.
         return Ok(Changes { absent: missing.into_iter().map(away).collect(), notices: unused });
     }
     if beginning.absent == Absent::GoneWithout {
@@ -128,7 +117,7 @@ pub async fn settle(client: &Client, rooms: &Rooms, beginning: &Beginning) -> an
         missing = lost;
         absent.extend(gone.into_iter().map(away));
     } else if rooms.failing().iter().any(|failing| failing.drive.is_none()) {
-        // A drive that cannot say who it is may be any of the missing. It is there, so none of them is written off.
+        // A drive whose identity is unreadable may be any of the missing ones, so none of them is declared lost.
         missing.clear();
     }
     let mut operations: Vec<Operation> = missing
@@ -153,14 +142,14 @@ pub async fn settle(client: &Client, rooms: &Rooms, beginning: &Beginning) -> an
         changes.notices.push(format!("{} (drive {drive}) is missing and was declared lost", row.label));
     }
     for dir in fresh {
-        changes.notices.push(format!("{} is a fresh drive {}", label(dir), dir.identity().drive));
+        changes.notices.push(format!("{} was added as drive {}", label(dir), dir.identity().drive));
     }
     Ok(changes)
 }
 
-/// A node of a cluster, which is not alone: registers what is there and new, and says what is missing. Whether a drive is
-/// lost is decided by those who look after all of them.
-pub async fn agree(client: &Client, rooms: &Rooms, part: &Part, ties: &Ties) -> anyhow::Result<Vec<String>> {
+/// Reconciles a cluster node: registers new and moved drives, and reports missing ones. The repair coordinator decides
+/// whether a drive is lost.
+pub async fn agree(client: &Client, rooms: &Rooms, part: &Part, pool: &Arc<Pool>) -> anyhow::Result<Vec<String>> {
     let view = client.read().await?;
     let known = drive_states(&view)?;
     drop(view);
@@ -172,7 +161,7 @@ pub async fn agree(client: &Client, rooms: &Rooms, part: &Part, ties: &Ties) -> 
         .map(|dir| new_drive(dir))
         .collect();
     let mut notices: Vec<String> =
-        fresh.iter().map(|drive| format!("{} is a fresh drive {}", drive.label, drive.id)).collect();
+        fresh.iter().map(|drive| format!("{} was added as drive {}", drive.label, drive.id)).collect();
     if !fresh.is_empty() {
         let register = Operation::RegisterDrives { node: rooms.node(), drives: fresh };
         for outcome in client.propose(vec![register]).await? {
@@ -182,10 +171,10 @@ pub async fn agree(client: &Client, rooms: &Rooms, part: &Part, ties: &Ties) -> 
         }
     }
     for dir in rooms.moved() {
-        notices.push(take_over(client, rooms.node(), dir, &known, part, ties).await?);
+        notices.push(take_over(client, rooms.node(), dir, &known, part, pool).await?);
     }
     let unused = known.iter().filter(|(drive, row)| row.state == DriveState::Removed && here.contains(drive));
-    notices.extend(unused.map(|(drive, row)| format!("{} (drive {drive}) is not used any more", row.label)));
+    notices.extend(unused.map(|(drive, row)| format!("{} (drive {drive}) is no longer used", row.label)));
     let missing = known
         .iter()
         .filter(|(drive, row)| row.node == rooms.node() && row.state != DriveState::Removed && !here.contains(drive));
@@ -193,21 +182,21 @@ pub async fn agree(client: &Client, rooms: &Rooms, part: &Part, ties: &Ties) -> 
     Ok(notices)
 }
 
-/// Makes a drive that was another node's one of this node's: the log first, then the drive, so that a start that was cut short
-/// does it again. Its chunks stay where they are.
+/// Adopts a drive that was moved here from another node; its chunks stay in place. The metadata is updated before the
+/// drive, so an interrupted adoption is repeated at the next start.
 async fn take_over(
     client: &Client,
     me: NodeId,
     dir: &DriveDir,
     known: &BTreeMap<DriveId, DriveRow>,
     part: &Part,
-    ties: &Ties,
+    pool: &Arc<Pool>,
 ) -> anyhow::Result<String> {
     let (drive, path) = (dir.identity().drive, dir.path().display());
     let operation = match known.get(&drive) {
         Some(row) if row.node == me => None,
         Some(row) => {
-            let there = RemoteDrive::new(ties.pool.clone(), row.node, drive);
+            let there = RemoteDrive::new(pool.clone(), row.node, drive);
             let answer = tokio::time::timeout(ANSWER_PATIENCE, there.list(None, 1)).await;
             let twice = answer.is_ok_and(|listed| listed.is_ok());
             anyhow::ensure!(
@@ -225,22 +214,22 @@ async fn take_over(
                 return Err(TopologyError::Refused(refusal.to_string()).into());
             }
         }
-        // This node's own rows say so as well before anybody looks for the drive elsewhere.
+        // Wait until the move is applied locally, so that the drive is not looked up on its old node.
         drop(client.read().await?);
     }
     let before = dir.identity().node;
     dir.move_to(me, part.enlistment())?;
-    Ok(format!("{path} holds drive {drive} of node {before}: its chunks are served here from now on"))
+    Ok(format!("{path} holds drive {drive} of node {before}: this node now serves its chunks"))
 }
 
-/// What STANDARD is.
+/// The geometry of the STANDARD profile.
 pub async fn standard(client: &Client) -> anyhow::Result<Geometry> {
     let view = client.read().await?;
     let row = ProfileRow::get(&view, &ProfileId::STANDARD)?;
-    row.map(|row| row.geometry).ok_or_else(|| anyhow::anyhow!("the cluster has no profile STANDARD"))
+    row.map(|row| row.geometry).ok_or_else(|| anyhow::anyhow!("the cluster has no STANDARD profile"))
 }
 
-/// A drive as the log is told of it.
+/// The description with which a drive is registered.
 pub fn new_drive(dir: &DriveDir) -> NewDrive {
     NewDrive { id: dir.identity().drive, weight: weight(dir), label: label(dir) }
 }
@@ -278,8 +267,18 @@ pub async fn record_location(client: &Client, rooms: &Rooms, address: Option<Soc
     }
 }
 
-/// GiB of the filesystem, at least 1. Where it cannot be asked the drive weighs as little as one can.
+/// The size of the filesystem in GiB, and at least 1. If the size cannot be queried, the weight is 1.
 fn weight(dir: &DriveDir) -> u32 {
     let gibibytes = dir.files().space(dir.path()).map_or(1, |space| space.total_bytes / GIB);
     u32::try_from(gibibytes).unwrap_or(u32::MAX).max(1)
+}
+
+/// How a standalone server treats its drives at startup.
+#[derive(Debug, Clone)]
+pub struct Beginning {
+    /// Whether the cluster exists. If so, an empty log means that it was lost.
+    pub formed: bool,
+    pub absent: Absent,
+    /// The operator's instructions about permanently lost drives.
+    pub orders: Orders,
 }

@@ -1,11 +1,11 @@
-//! A calendar that is wrong on purpose: what a node does beside others can be seen with a real process.
+//! A wall clock that runs ahead, for testing clock skew between real processes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::{Clock, Elapsed, WallTime};
 
-/// Another clock, ahead by so much.
+/// Adds a fixed offset to another clock's wall time.
 #[derive(Debug)]
 pub struct WrongClock {
     clock: Arc<dyn Clock>,
@@ -13,7 +13,7 @@ pub struct WrongClock {
 }
 
 impl WrongClock {
-    /// The clock itself where nothing is to be wrong with it.
+    /// Returns `clock` itself if the offset is zero.
     pub fn over(clock: Arc<dyn Clock>, ahead: Duration) -> Arc<dyn Clock> {
         if ahead.is_zero() { clock } else { Arc::new(Self { clock, ahead }) }
     }

@@ -1,6 +1,8 @@
-//! A drive that says it has stored what it has not, as a disk with a broken cache does. Tests have `cairn dev --forgets` make one of a
-//! drive, to see what the rest makes of it; nobody else would want that.
+//! A drive that acknowledges writes without storing them, like a disk with a faulty cache. Tests enable it with `cairn
+//! dev --lose-writes-on`.
 
+use cairn_core::Drives;
+use cairn_metadata::Client;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -10,16 +12,14 @@ use cairn_core::{ChunkError, ChunkHead, ChunkName, ChunkRecord, ChunkSlice, Chun
 use futures::future::{BoxFuture, ready};
 
 use crate::drives::names::Names;
-use crate::runtime::Assembly;
 
-/// A drive that keeps what it has, and nothing that comes.
+/// Serves existing chunks and discards new ones.
 #[derive(Debug)]
 struct Forgetful(Arc<dyn ChunkStore>);
 
-/// From now on the drive with this label forgets what comes.
-pub fn make(assembly: &Assembly, label: &str) -> anyhow::Result<()> {
-    let (drive, _) = Names::read(&assembly.client().read_stale())?.find_drive(label, None)?;
-    let drives = assembly.drives();
+/// Makes the drive with this label lose all further writes.
+pub fn make(client: &Client, drives: &Drives, label: &str) -> anyhow::Result<()> {
+    let (drive, _) = Names::read(&client.read_stale())?.find_drive(label, None)?;
     drives.insert(Arc::new(Forgetful(drives.get(drive)?)));
     Ok(())
 }

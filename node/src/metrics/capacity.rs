@@ -11,7 +11,7 @@ use crate::admin::status::Status;
 use crate::admin::status::capacity::{DriveCapacity, State};
 use crate::metrics::table::{Labels, number, numbers};
 
-/// Registers them from a status.
+/// Registers the capacity metrics of all drives.
 pub fn register(registry: &mut Registry, status: &Status) {
     let capacity = &status.capacity;
     let labels = |id: &str| -> Option<Labels> {
@@ -21,7 +21,7 @@ pub fn register(registry: &mut Registry, status: &Status) {
     let each = |of: fn(&DriveCapacity) -> u64| {
         capacity.drives.iter().filter_map(move |drive| Some((labels(&drive.id)?, of(drive))))
     };
-    let used = "Share of a drive's filesystem that is not free for data";
+    let used = "Percentage of a drive's filesystem that is not available for data";
     numbers(registry, "drive_used_percent", used, each(|drive| u64::from(drive.used_percent)));
     let nearly = "Whether a drive is nearly full or full";
     numbers(registry, "drive_nearly_full", nearly, each(|drive| u64::from(drive.state >= State::NearlyFull)));

@@ -1,4 +1,4 @@
-//! The engines of the drives of this process: where their bytes are, what waits, how long things take, how far the scrub is.
+//! Metrics of the local drives' storage engines: space, queues, latency and scrub progress.
 
 use cairn_core::DriveId;
 use prometheus_client::registry::Registry;
@@ -6,53 +6,67 @@ use prometheus_client::registry::Registry;
 use crate::admin::status::Engine;
 use crate::metrics::table::{Labels, fractions, numbers, totals};
 
-/// Has the engines told.
 pub fn register(registry: &mut Registry, engines: &[(DriveId, Engine)]) {
     let labels = |drive: &DriveId| -> Labels { vec![("drive", drive.to_string())] };
     let each = |of: fn(&Engine) -> u64| engines.iter().map(move |(drive, engine)| (labels(drive), of(engine)));
-    numbers(registry, "engine_chunks", "Chunks that are there", each(|engine| engine.chunks));
-    numbers(registry, "engine_live_bytes", "What these take", each(|engine| engine.live_bytes));
+    numbers(registry, "engine_chunks", "Chunks stored on a drive", each(|engine| engine.chunks));
+    numbers(registry, "engine_live_bytes", "Bytes used by live chunks", each(|engine| engine.live_bytes));
     numbers(
         registry,
         "engine_dead_bytes",
-        "What serves nobody and is not given back yet",
+        "Bytes of deleted chunks that are not yet reclaimed",
         each(|engine| engine.dead_bytes),
     );
-    numbers(registry, "engine_free_bytes", "Set aside for what comes next", each(|engine| engine.free_bytes));
-    numbers(registry, "engine_punched_bytes", "Deleted and given back", each(|engine| engine.punched_bytes));
-    numbers(registry, "engine_queued_bytes", "Queued for the writer", each(|engine| engine.load.queued_bytes));
-    numbers(registry, "engine_puts_waiting", "Puts that wait for room", each(|engine| engine.load.puts_waiting));
-    numbers(registry, "engine_reads_under_way", "Reads at the device", each(|engine| engine.load.reads_under_way));
+    numbers(registry, "engine_free_bytes", "Bytes preallocated for future writes", each(|engine| engine.free_bytes));
     numbers(
         registry,
-        "engine_reads_waiting",
-        "Reads that wait for their turn",
-        each(|engine| engine.load.reads_waiting),
+        "engine_punched_bytes",
+        "Bytes of deleted chunks returned to the filesystem",
+        each(|engine| engine.punched_bytes),
     );
-    let damaged = "Chunks that the last start found damaged";
+    numbers(registry, "engine_queued_bytes", "Bytes queued for writing", each(|engine| engine.load.queued_bytes));
+    numbers(
+        registry,
+        "engine_puts_waiting",
+        "Writes waiting for space in the queue",
+        each(|engine| engine.load.puts_waiting),
+    );
+    numbers(
+        registry,
+        "engine_reads_in_flight",
+        "Reads in progress on the device",
+        each(|engine| engine.load.reads_under_way),
+    );
+    numbers(registry, "engine_reads_waiting", "Reads waiting in the queue", each(|engine| engine.load.reads_waiting));
+    let damaged = "Damaged chunks found at startup";
     numbers(registry, "engine_damaged_at_start", damaged, each(|engine| engine.damaged_at_start));
-    let damaged = "Chunks found damaged since the start, repaired or not";
+    let damaged = "Damaged chunks found since startup, whether repaired or not";
     numbers(registry, "engine_damaged_chunks", damaged, each(|engine| engine.damaged_chunks));
-    let lacks = "Things that the filesystem should have and lacks";
-    numbers(registry, "engine_filesystem_lacks", lacks, each(|engine| engine.filesystem_lacks.len() as u64));
+    let lacks = "Recommended features that the filesystem lacks";
+    numbers(registry, "engine_filesystem_warnings", lacks, each(|engine| engine.filesystem_lacks.len() as u64));
     latencies(registry, engines);
     let scrubs = || engines.iter().filter_map(|(drive, engine)| Some((labels(drive), engine.scrub?)));
     let pass = scrubs().map(|(labels, scrub)| (labels, scrub.pass));
-    numbers(registry, "scrub_pass", "The number of the pass under way, or of the last one", pass);
+    numbers(registry, "scrub_pass", "Number of the current or last scrub pass", pass);
     let under_way = scrubs().map(|(labels, scrub)| (labels, u64::from(!scrub.finished)));
-    numbers(registry, "scrub_under_way", "Whether the pass is under way", under_way);
+    numbers(registry, "scrub_running", "Whether a scrub pass is running", under_way);
     numbers(
         registry,
         "scrub_chunks",
-        "Chunks read back in the pass",
+        "Chunks verified in the scrub pass",
         scrubs().map(|(labels, scrub)| (labels, scrub.chunks)),
     );
-    numbers(registry, "scrub_bytes", "Their bytes", scrubs().map(|(labels, scrub)| (labels, scrub.bytes)));
+    numbers(
+        registry,
+        "scrub_bytes",
+        "Bytes verified in the scrub pass",
+        scrubs().map(|(labels, scrub)| (labels, scrub.bytes)),
+    );
     let damaged = scrubs().map(|(labels, scrub)| (labels, scrub.damaged));
-    numbers(registry, "scrub_damaged", "Chunks that the pass found damaged", damaged);
+    numbers(registry, "scrub_damaged", "Damaged chunks found in the scrub pass", damaged);
 }
 
-/// Quantiles of what happened lately, by operation.
+/// Registers operation counts and recent latency quantiles.
 fn latencies(registry: &mut Registry, engines: &[(DriveId, Engine)]) {
     let of = |drive: &DriveId, operation: &String| -> Labels {
         vec![("drive", drive.to_string()), ("operation", operation.clone())]
@@ -67,5 +81,5 @@ fn latencies(registry: &mut Registry, engines: &[(DriveId, Engine)]) {
             (labels, micros as f64 / 1e6)
         })
     });
-    fractions(registry, "engine_recent_seconds", "How long recent operations took", quantiles);
+    fractions(registry, "engine_latency_seconds", "Latency quantiles of recent operations", quantiles);
 }

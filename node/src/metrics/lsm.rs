@@ -5,7 +5,6 @@ use prometheus_client::registry::Registry;
 
 use crate::metrics::table::{number, total};
 
-/// Registers the metrics.
 pub fn register(registry: &mut Registry, status: &MetadataStatus) {
     let failures = &status.maintenance;
     number(registry, "metadata_runs", "Sorted runs of metadata; flushes wait at 64", status.rows.runs as u64);

@@ -1,22 +1,16 @@
-//! How far each member of the log is behind it. Only the one that leads knows, and only it tells.
+//! The replication lag of each Raft member. Only the leader knows and reports it.
 
 use prometheus_client::registry::Registry;
 
 use crate::admin::raft::Member;
 use crate::metrics::table::numbers;
 
-/// Has it told.
 pub fn register(registry: &mut Registry, members: &[Member]) {
     let behind = members.iter().filter_map(|member| {
         let labels = vec![("member", member.member.to_string()), ("node", member.node.clone())];
         Some((labels, member.lag?))
     });
-    numbers(
-        registry,
-        "log_entries_behind",
-        "Entries of the log that a member lacks, as the one that leads knows",
-        behind,
-    );
+    numbers(registry, "log_entries_behind", "Log entries that a member is behind the leader", behind);
 }
 
 #[cfg(test)]
@@ -28,7 +22,7 @@ mod tests {
     use crate::metrics::certificates;
 
     #[test]
-    fn members_that_lag_and_certificates_that_end_are_told_and_documented() {
+    fn member_lag_and_certificate_expiry_are_exported_and_documented() {
         let member = |member, lag| Member {
             address: None,
             member,

@@ -1,4 +1,4 @@
-//! What the system says of this process, under the names that everybody uses.
+//! The standard `process_*` metrics.
 
 use std::sync::atomic::AtomicU64;
 
@@ -7,16 +7,16 @@ use prometheus_client::registry::Registry;
 
 use crate::metrics::table::number;
 
-/// Has it told. What the system does not say is left out.
+/// Registers the metrics that `/proc` provides, and omits the others.
 pub fn register(registry: &mut Registry) {
     let stat = std::fs::read_to_string("/proc/self/stat").ok().and_then(|line| Stat::read(&line));
     if let Some(stat) = stat {
         let ticks = rustix::param::clock_ticks_per_second() as f64;
         let seconds: Counter<f64, AtomicU64> = Counter::default();
         seconds.inc_by(stat.cpu_ticks as f64 / ticks);
-        registry.register("process_cpu_seconds", "Seconds of processor time, of the process and for it", seconds);
+        registry.register("process_cpu_seconds", "User and system CPU time in seconds", seconds);
         let page_bytes = rustix::param::page_size() as u64;
-        number(registry, "process_resident_memory_bytes", "Memory that is resident", stat.resident_pages * page_bytes);
+        number(registry, "process_resident_memory_bytes", "Resident memory in bytes", stat.resident_pages * page_bytes);
         number(registry, "process_threads", "Threads", stat.threads);
     }
     if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
@@ -24,7 +24,7 @@ pub fn register(registry: &mut Registry) {
     }
 }
 
-/// Three of the fields of `/proc/self/stat`.
+/// Selected fields of `/proc/self/stat`.
 #[derive(Debug, PartialEq, Eq)]
 struct Stat {
     cpu_ticks: u64,
@@ -33,7 +33,8 @@ struct Stat {
 }
 
 impl Stat {
-    /// The name of the program stands in parentheses and may hold anything, so that fields are counted behind the last one.
+    /// The program name is in parentheses and may contain any character, so fields are counted from the last
+    /// parenthesis.
     fn read(line: &str) -> Option<Self> {
         let fields: Vec<&str> = line.rsplit_once(')')?.1.split_whitespace().collect();
         let field = |number: usize| fields.get(number)?.parse::<u64>().ok();
@@ -46,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_counted_behind_the_programs_name() {
+    fn fields_are_counted_after_the_program_name() {
         let line =
             "42 (a) b) S 1 42 42 0 -1 4194560 900 0 0 0 150 25 0 0 20 0 7 0 1000 1073741824 2500 18446744073709551615";
         assert_eq!(Stat::read(line), Some(Stat { cpu_ticks: 175, threads: 7, resident_pages: 2500 }));
@@ -54,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_has_threads_and_memory() {
+    fn process_metrics_are_exported() {
         let mut registry = Registry::default();
         register(&mut registry);
         let mut text = String::new();

@@ -1,10 +1,10 @@
-//! A node that stops says so, and nobody waits for it. For the others it is suspect from that moment on, as if it had been silent for long:
-//! reads and writes go around its drives before they are gone. Another start of it is believed at once.
+//! Shutdown notifications. Peers mark the sender as suspect at once, without waiting for the failure detector, so reads
+//! and writes avoid its drives before they disappear. The mark ends when the node restarts with a higher generation.
 //!
 //! ```text
-//! members as they are heard ---+
-//!                              +--> members as everything in this process sees them
-//! who has said farewell -------+
+//! members from gossip ----+
+//!                         +--> the members that this process uses
+//! shutdown notifications -+
 //! ```
 
 use std::collections::BTreeMap;
@@ -22,26 +22,25 @@ use tokio_util::sync::CancellationToken;
 
 use crate::peers::rpc::LEAVE;
 
-/// How long a node that stops waits for others to take note. They do nothing but that.
+/// Short, because a peer only records the notification.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// More nodes than any cluster has.
+/// Bounds the map. No cluster has this many nodes.
 const NODES_MAX: usize = 4096;
 
-/// What a node says when it stops.
 #[derive(Debug, Encode, Decode)]
 struct Farewell {
-    /// Which start of it ends.
+    /// The generation that is shutting down.
     #[n(0)]
     generation: u64,
 }
 
-/// Who has said farewell, and in which start.
+/// The last generation of each node that announced its shutdown.
 #[derive(Debug, Default)]
 pub struct Leaving(follow::Sender<BTreeMap<NodeId, u64>>);
 
 impl Leaving {
-    /// Takes note of a farewell. Nobody can say it for another: who it is was proven.
+    /// Records a notification. The sender is authenticated, so a node can announce only its own shutdown.
     pub fn answer(&self, request: &Request) -> Result<Reply, Failure> {
         let farewell: Farewell = minicbor::decode(&request.head).map_err(|_| Declined::NotUnderstood)?;
         self.0.change(|left| {
@@ -56,7 +55,7 @@ impl Leaving {
         Ok(Reply::head(Bytes::new()))
     }
 
-    /// Puts both together for as long as it may.
+    /// Merges the notifications into the members from gossip, until `stop` is cancelled.
     pub async fn keep(
         self: Arc<Self>,
         mut heard: follow::Receiver<Arc<Members>>,
@@ -81,7 +80,7 @@ impl Leaving {
     }
 }
 
-/// The members, those that have left suspect.
+/// Returns the members with the departed ones marked as suspect.
 fn without(members: &Arc<Members>, left: &BTreeMap<NodeId, u64>) -> Arc<Members> {
     let gone = |node: &NodeId, generation| left.get(node).is_some_and(|left| *left >= generation);
     if !members.0.iter().any(|(node, member)| member.standing == Standing::Alive && gone(node, member.generation)) {
@@ -96,15 +95,15 @@ fn without(members: &Arc<Members>, left: &BTreeMap<NodeId, u64>) -> Arc<Members>
     Arc::new(members)
 }
 
-/// Says to everybody who is alive that this start of this node ends. Whoever does not hear it finds out by itself.
+/// Notifies every live peer. A peer that misses the notification relies on its failure detector.
 pub async fn say_farewell(pool: &Pool, generation: u64, members: &Members) {
-    let farewell = minicbor::to_vec(Farewell { generation }).expect("encoding into memory does not fail");
+    let farewell = minicbor::to_vec(Farewell { generation }).expect("encoding to memory cannot fail");
     let farewell = Bytes::from(farewell);
     let said = members.with(Standing::Alive).map(|member| {
         let call = Call::new(ServiceId::CONTROL, LEAVE, farewell.clone());
         async move {
             if let Err(error) = pool.call(member.node, Class::Control, call, PATIENCE).await {
-                tracing::debug!(%error, "a node has not heard that this one leaves");
+                tracing::debug!(%error, "cannot notify a peer of the shutdown");
             }
         }
     });
@@ -136,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_has_said_farewell_is_suspect_until_it_starts_again() {
+    async fn departed_node_is_suspect_until_it_restarts() {
         let leaving = Arc::new(Leaving::default());
         let (heard, hearing) = follow::follow(members(3, Standing::Alive));
         let (seen, mut seeing) = follow::follow(Arc::default());
@@ -145,7 +144,7 @@ mod tests {
         seeing.wait_for(|members| members.standing(node) == Standing::Alive).await.unwrap();
         leaving.answer(&farewell(3)).unwrap();
         seeing.wait_for(|members| members.standing(node) == Standing::Suspect).await.unwrap();
-        // A heartbeat that was on its way changes nothing, another start does.
+        // A late heartbeat changes nothing; a restart does.
         heard.replace(members(3, Standing::Alive));
         heard.replace(members(4, Standing::Alive));
         seeing.wait_for(|members| members.standing(node) == Standing::Alive).await.unwrap();

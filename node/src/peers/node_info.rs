@@ -1,5 +1,5 @@
-//! Who is there: asked by whoever has the secret and is no member yet, or looks whether all nodes agree. What a node answers here it knows
-//! by itself, so it answers before it has a log, too.
+//! The node info RPC, used by joining nodes and by diagnostics. A node responds from local state, so this works before
+//! its log is open.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -12,41 +12,42 @@ use cairn_cluster::{Call, CallError, Class, Members, Pool, Privacy, ServiceId, S
 use cairn_core::{Clock, DriveId, Drives, NodeId, follow};
 use minicbor::{Decode, Encode};
 
-use crate::admin::status::certificates::{Certificates, Ends};
 use crate::drives::local::OwnDrives;
+use crate::peers::certificates::Certificates;
+use crate::peers::certificates::Ends;
 use crate::peers::rpc::INTRODUCE;
 
-/// How long a node is given. It has nothing to look up.
+/// Short, because the response needs no I/O.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Nodes that are named at most.
+/// The most nodes listed in one response.
 const NODES_MAX: usize = 256;
 
-/// What a node says when it is asked who is there.
+/// A node's description of itself.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Introduction {
     /// The release that it runs.
     #[n(0)]
     pub version: String,
-    /// What its calendar says, in milliseconds since 1970.
+    /// Its wall clock, in milliseconds since the Unix epoch.
     #[n(1)]
     pub wall_ms: u64,
-    /// Itself and whom it has heard of.
+    /// The node itself, followed by the peers that it knows.
     #[n(2)]
     pub nodes: Vec<Known>,
-    /// Whether it follows the log and does its part.
+    /// Whether it has finished starting and is not shutting down.
     #[n(3)]
     #[cbor(default)]
     pub ready: bool,
-    /// Whether it encrypts what it says to others.
+    /// Whether it encrypts connections to other nodes.
     #[n(4)]
     #[cbor(default)]
     pub privacy: Privacy,
-    /// When its certificates end.
+    /// When its certificates expire.
     #[n(5)]
     #[cbor(default)]
     pub certificates: Ends,
-    /// The drives that it would write to now. Nothing from an earlier release.
+    /// The drives that it can write to now. `None` while it is starting.
     #[n(6)]
     pub writes_to: Option<BTreeSet<DriveId>>,
     /// Its drives that have returned damaged chunks, and how many.
@@ -59,21 +60,20 @@ pub struct Introduction {
     pub without_log: bool,
 }
 
-/// A node that is known.
+/// A node in a response.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Known {
-    /// Which.
     #[n(0)]
     pub node: NodeId,
-    /// Where it listens.
+    /// Its peer address.
     #[n(1)]
     pub address: String,
-    /// Whether it is heard of.
+    /// Whether it is reachable.
     #[n(2)]
     pub alive: bool,
 }
 
-/// The answering end. It is behind the listener before anybody was heard of.
+/// The server side. It is created before the listener and receives its data as the node starts.
 #[derive(Debug)]
 pub struct Introducing {
     clock: Arc<dyn Clock>,
@@ -85,24 +85,23 @@ pub struct Introducing {
 }
 
 impl Introducing {
-    /// One that knows nobody yet.
     pub fn new(clock: Arc<dyn Clock>, privacy: Privacy) -> Arc<Self> {
         let (known, own) = (OnceLock::new(), OnceLock::new());
         Arc::new(Self { clock, known, ready: AtomicBool::new(false), has_log: AtomicBool::new(false), privacy, own })
     }
 
-    /// From now on these are named.
+    /// Starts responding, with these members.
     pub fn serve(&self, node: NodeId, address: SocketAddr, members: follow::Receiver<Arc<Members>>) {
         let me = Known { node, address: address.to_string(), alive: true };
-        assert!(self.known.set((me, members)).is_ok(), "one process is one node");
+        assert!(self.known.set((me, members)).is_ok(), "the members are already set");
     }
 
-    /// From now on it says when these end, and which of these drives take data from it.
+    /// Adds certificate expiry and drive health to the responses.
     pub fn show(&self, certificates: Certificates, drives: Arc<Drives>, own: Arc<OwnDrives>) {
-        assert!(self.own.set((certificates, drives, own)).is_ok(), "one process shows one face");
+        assert!(self.own.set((certificates, drives, own)).is_ok(), "the local state is already set");
     }
 
-    /// From now on it does its part, until it says otherwise.
+    /// Sets whether the node reports itself as ready.
     pub fn be_ready(&self, ready: bool) {
         self.ready.store(ready, Ordering::Release);
     }
@@ -112,7 +111,6 @@ impl Introducing {
         self.has_log.store(has_log, Ordering::Release);
     }
 
-    /// Answers.
     pub fn answer(&self) -> Result<Reply, Failure> {
         let (me, members) = self.known.get().ok_or(Declined::NotReady)?;
         let members = members.borrow().clone();
@@ -131,37 +129,23 @@ impl Introducing {
             damaged: self.own.get().map(|(.., own)| own.damaged()).unwrap_or_default(),
             without_log: !self.has_log.load(Ordering::Acquire),
         };
-        Ok(Reply::head(minicbor::to_vec(&introduction).expect("encoding into memory does not fail")))
+        Ok(Reply::head(minicbor::to_vec(&introduction).expect("encoding to memory cannot fail")))
     }
 }
 
-/// Asks whoever is at an address, or a node.
+/// Requests the info of a node, given its id or its address.
 pub async fn ask(pool: &Pool, whom: impl Into<Whom>) -> Result<Introduction, CallError> {
     ask_within(pool, whom.into(), PATIENCE).await
 }
 
-/// The same with a given timeout.
+/// Like `request`, with a custom timeout.
 pub async fn ask_within(pool: &Pool, Whom(target): Whom, timeout: Duration) -> Result<Introduction, CallError> {
     let call = Call::new(ServiceId::CONTROL, INTRODUCE, bytes::Bytes::new());
-    match pool.call(target, Class::Control, call, timeout).await {
-        Ok(answer) => minicbor::decode(&answer.head).map_err(|_| CallError::Declined(target, Declined::NotUnderstood)),
-        // An earlier release has let us in, and cannot say more.
-        Err(CallError::Declined(_, Declined::NoMethod)) => Ok(Introduction {
-            version: String::new(),
-            wall_ms: 0,
-            nodes: Vec::new(),
-            ready: true,
-            privacy: Privacy::Open,
-            certificates: Ends::default(),
-            writes_to: None,
-            damaged: BTreeMap::new(),
-            without_log: false,
-        }),
-        Err(error) => Err(error),
-    }
+    let response = pool.call(target, Class::Control, call, timeout).await?;
+    minicbor::decode(&response.head).map_err(|_| CallError::Declined(target, Declined::NotUnderstood))
 }
 
-/// Who is asked.
+/// A node id or a peer address.
 #[derive(Debug, Clone, Copy)]
 pub struct Whom(Target);
 

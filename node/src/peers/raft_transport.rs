@@ -1,6 +1,7 @@
-//! Raft's way to other nodes: the metadata's calls as calls between nodes. Entries have a lane of their own to each peer,
-//! because they must arrive in order; heartbeats and votes have other connections of the same class, so that a long batch on its
-//! way delays none.
+//! The Raft transport between nodes.
+//!
+//! Appends use a dedicated connection to each peer, because they must arrive in order. Heartbeats and votes use other
+//! connections, so that a large batch does not delay them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -14,17 +15,16 @@ use cairn_metadata::{MetadataNode, PeerCall, PeerError, Peers};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-/// The one method: the head of a question is the call's name.
+/// The only method. The request header holds the name of the Raft call.
 const CALL: Method = Method(1);
 
-/// An answer's head begins with one of these; behind a refusal stands the reason.
+/// The first byte of a response header. `REFUSED` is followed by the reason.
 const DONE: u8 = 0;
 const REFUSED: u8 = 1;
 
-/// The longest reason that is told.
 const REASON_BYTES_MAX: usize = 1024;
 
-/// The calling end.
+/// The client side.
 #[derive(Debug)]
 pub struct RaftPeers {
     pool: Arc<Pool>,
@@ -32,7 +32,6 @@ pub struct RaftPeers {
 }
 
 impl RaftPeers {
-    /// Peers behind a pool.
     pub fn new(pool: Arc<Pool>) -> Arc<Self> {
         Arc::new(Self { pool, lanes: Mutex::default() })
     }
@@ -43,7 +42,7 @@ impl RaftPeers {
     }
 }
 
-/// What is small and may come in any order travels beside the entries, and what is long beside everything else.
+/// Small Raft messages share a traffic class. Snapshot transfers use the bulk class, so that they delay nothing else.
 fn class(call: PeerCall) -> Class {
     match call {
         PeerCall::Append | PeerCall::Heartbeat | PeerCall::Vote | PeerCall::PreVote | PeerCall::Transfer => Class::Raft,
@@ -73,30 +72,29 @@ impl Peers for RaftPeers {
                 _ => PeerError::Unreachable(error.to_string()),
             })?;
             let Payload::Sealed(body) = answer.body else {
-                return Err(PeerError::Unreachable(format!("node {to} answered in another form")));
+                return Err(PeerError::Unreachable(format!("node {to} sent an unexpected payload type")));
             };
             match answer.head.split_first() {
                 Some((&DONE, [])) => Ok(body),
                 Some((&REFUSED, reason)) => Err(PeerError::Refused(String::from_utf8_lossy(reason).into_owned())),
-                _ => Err(PeerError::Unreachable(format!("node {to} answered something else"))),
+                _ => Err(PeerError::Unreachable(format!("node {to} sent an invalid response header"))),
             }
         }
         .boxed()
     }
 }
 
-/// The answering end. It is behind the listener before there is a node that could answer, and stays there when one is
-/// replaced by another, under another id.
+/// The server side. It exists before the Raft member starts, and outlives it when the node rejoins under a new id.
 #[derive(Debug, Default)]
 pub struct RaftCalls(RwLock<Option<MetadataNode>>);
 
 impl RaftCalls {
-    /// From now on this node answers.
+    /// Directs requests to this Raft member.
     pub fn serve(&self, node: MetadataNode) {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(node);
     }
 
-    /// From now on nobody does.
+    /// Declines requests until the next call of `serve`.
     pub fn close(&self) {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = None;
     }

@@ -1,8 +1,8 @@
-//! How a node gets its part in the log: it asks any node of the cluster, which has the log make it known, and gives it an
-//! id. A node that comes back asks whether its id still stands for it.
+//! Member registration. A node asks any member of the cluster to register it and assign it a Raft member id. A
+//! restarting node uses the same request to check that its id is still valid.
 //!
 //! ```text
-//! node: my id, if I have one; my drives --> any node --> RegisterNode, AdmitMember --> the id to start under
+//! node (its id, if any, and its drives) --> any member --> RegisterNode, AdmitMember --> the id to use
 //! ```
 
 use std::net::SocketAddr;
@@ -21,58 +21,56 @@ use minicbor::{Decode, Encode};
 
 use crate::peers::rpc::ENLIST;
 
-/// How long one node is given to answer: an id is an entry of the log and a change of its members.
+/// Long enough to commit a log entry and a membership change.
 const PATIENCE: Duration = Duration::from_secs(12);
 
-/// The longest question: a node with dozens of drives, each with a name.
+/// Enough for a node with dozens of drives and their paths.
 const QUESTION_BYTES_MAX: usize = 64 * 1024;
 
-/// What a node says of itself.
+/// A registration request.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Question {
-    /// Who asks.
     #[n(0)]
     pub node: NodeId,
-    /// The id that it has, if it has one.
+    /// The current member id, if the node has one.
     #[n(1)]
     pub member: Option<u64>,
-    /// What fails together with it.
+    /// The failure domain.
     #[n(2)]
     pub zone: String,
-    /// Its drives; none for a node that stores nothing.
+    /// The node's drives. Empty if it has no storage role.
     #[n(3)]
     pub drives: Vec<NewDrive>,
 }
 
-/// What it is told.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 enum Told {
-    /// The id that stands for it.
+    /// The member id to use.
     #[n(0)]
     Member(#[n(0)] u64),
-    /// The log cannot be asked at the moment.
+    /// The metadata is temporarily unavailable.
     #[n(1)]
     Unavailable(#[n(0)] String),
-    /// It is not taken in.
+    /// The node is not admitted.
     #[n(2)]
     Refused(#[n(0)] String),
 }
 
-/// Why a node has no part in the log.
+/// A registration failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum EnlistError {
-    /// Nobody who could say is there. Ask again.
-    #[error("no node of the cluster could say which part this node has: {0}")]
+    /// No member could process the request. Retry.
+    #[error("no node of the cluster could register this node: {0}")]
     Unavailable(String),
-    /// The cluster does not take it in. A person has to look.
-    #[error("the cluster does not take this node in: {0}")]
+    /// The cluster refused the node. An operator must intervene.
+    #[error("the cluster refused to admit this node: {0}")]
     Refused(String),
 }
 
-/// Asks each address once, until one knows. The answer stands in the log.
+/// Tries each address once, until one member decides. The returned id is committed in the log.
 pub async fn ask(pool: &Pool, addresses: &[SocketAddr], question: &Question) -> Result<u64, EnlistError> {
-    let question = minicbor::to_vec(question).expect("encoding into memory does not fail");
-    let mut last = EnlistError::Unavailable("nobody is there to be asked".to_owned());
+    let question = minicbor::to_vec(question).expect("encoding to memory cannot fail");
+    let mut last = EnlistError::Unavailable("no other node is known".to_owned());
     for &address in addresses {
         let call = Call::new(ServiceId::CONTROL, ENLIST, question.clone());
         let told = match pool.call(Target::At(address), Class::Control, call, PATIENCE).await {
@@ -88,34 +86,32 @@ pub async fn ask(pool: &Pool, addresses: &[SocketAddr], question: &Question) -> 
     Err(last)
 }
 
-/// The answering end. It is behind the listener before there is a log to ask.
+/// The server side. It declines requests until the metadata is ready.
 #[derive(Debug, Default)]
 pub struct Enlisting(OnceLock<Client>);
 
 impl Enlisting {
-    /// One that nobody serves yet.
     pub fn new() -> Arc<Self> {
         Arc::default()
     }
 
-    /// From now on it is answered, under this session.
+    /// Starts serving, with this metadata session.
     pub fn serve(&self, client: Client) {
-        assert!(self.0.set(client).is_ok(), "one process has one client for this");
+        assert!(self.0.set(client).is_ok(), "the client is already set");
     }
 
-    /// Answers one question.
     pub async fn answer(&self, request: Request) -> Result<Reply, Failure> {
         let client = self.0.get().ok_or(Declined::NotReady)?;
         if request.head.len() > QUESTION_BYTES_MAX {
             return Err(Declined::NotUnderstood.into());
         }
         let question: Question = minicbor::decode(&request.head).map_err(|_| Declined::NotUnderstood)?;
-        // A node speaks for itself alone: who it is was proven.
+        // The sender is authenticated and may register only itself.
         if question.node != request.from {
             return Err(Declined::NotUnderstood.into());
         }
         let told = enlist(client, question).await.unwrap_or_else(Told::Unavailable);
-        Ok(Reply::head(minicbor::to_vec(&told).expect("encoding into memory does not fail")))
+        Ok(Reply::head(minicbor::to_vec(&told).expect("encoding to memory cannot fail")))
     }
 }
 
@@ -130,18 +126,18 @@ async fn enlist(client: &Client, question: Question) -> Result<Told, String> {
     let registered = NodeRow::get(&view, &node).map_err(|error| error.to_string())?.is_some();
     drop(view);
     if !registered && drives.iter().any(|drive| known.contains_key(&drive.id)) {
-        return Ok(Told::Refused("it was removed from the cluster: give it empty drives".to_owned()));
+        return Ok(Told::Refused("it was removed from the cluster: to add it again, give it empty drives".to_owned()));
     }
     if let Some(reason) = drives.iter().find_map(|drive| cannot_come(node, drive.id, known.get(&drive.id)?)) {
         return Ok(Told::Refused(reason));
     }
-    // Drives that were declared lost while the node was away come back by those who look after all drives.
+    // Drives that were declared lost while the node was down are returned to service by the repair coordinator.
     let drives = drives.into_iter().filter(|drive| !known.contains_key(&drive.id)).collect();
     let register = Operation::RegisterNode { node, zone, drives };
     match client.propose(vec![register]).await.map_err(|error| error.to_string())?.first() {
         Some(Outcome::Done) => {}
         Some(Outcome::Refused(refusal)) => return Ok(Told::Refused(refusal.to_string())),
-        other => return Err(format!("registering a node was answered {other:?}")),
+        other => return Err(format!("unexpected outcome of the node registration: {other:?}")),
     }
     match member.filter(|_| stands) {
         Some(member) => Ok(Told::Member(member)),
@@ -149,10 +145,10 @@ async fn enlist(client: &Client, question: Question) -> Result<Told, String> {
     }
 }
 
-/// Why a drive cannot be this node's, if it cannot.
+/// The reason why this node cannot register the drive, if there is one.
 fn cannot_come(node: NodeId, drive: DriveId, row: &DriveRow) -> Option<String> {
-    // One that was removed is not used any more, and that is no reason to keep its node out: the node may have others, and its
-    // part of the log may lie nowhere else.
+    // A removed drive is no reason to refuse its node: the node may have other drives, and its log may be stored only
+    // on this one.
     (row.node != node).then(|| format!("drive {drive} belongs to node {}", row.node))
 }
 
@@ -164,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_drive_comes_back_to_its_own_node_alone() {
+    fn drive_can_be_registered_only_by_its_owner() {
         let row = |node, state| DriveRow {
             node: NodeId(node),
             weight: 1,

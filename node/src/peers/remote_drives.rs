@@ -1,6 +1,7 @@
-//! The drives of other nodes, kept as the log and the membership have them: each drive that the log knows stands among the
-//! drives of this process, reached at the address that its node last told, and nobody waits for a node that is thought to
-//! be gone.
+//! Keeps the drives of other nodes in this process's drive set.
+//!
+//! Every registered drive is reachable at the address that its node last announced. Requests to the drives of a suspect
+//! or dead node fail at once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,27 +16,24 @@ use futures::future::join_all;
 use tokio::time::{MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// How often the drives are asked how they are.
+/// How often the health of remote drives is polled.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// How long one look waits for the slowest; who answers later is heard all the same the next time.
+/// How long one poll waits for the slowest drive. The next poll tries it again.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
 
-/// What is kept in agreement.
+/// The task that maintains the remote drives.
 #[derive(Debug)]
 pub struct RemoteDrives {
-    /// The connections.
     pub pool: Arc<Pool>,
-    /// All drives of this process, its own among them.
+    /// The drive set of this process, including its local drives.
     pub drives: Arc<Drives>,
-    /// The log.
     pub client: Client,
-    /// Who is alive.
     pub members: follow::Receiver<Arc<Members>>,
 }
 
 impl RemoteDrives {
-    /// Keeps them until it is told to stop. The first look is over when `ready` says so.
+    /// Runs until `stop` is cancelled. Sets `ready` after the first poll.
     pub async fn keep(mut self, ready: follow::Sender<bool>, stop: CancellationToken) {
         let mut known = BTreeMap::new();
         let mut ticks = tokio::time::interval(LOOK_EVERY);
@@ -50,14 +48,14 @@ impl RemoteDrives {
             let members = self.members.borrow_and_update().clone();
             match drive_states(&self.client.read_stale()) {
                 Ok(rows) => self.follow(&rows, &mut known),
-                Err(error) => tracing::error!(%error, "the drives of the cluster cannot be read"),
+                Err(error) => tracing::error!(%error, "cannot read the cluster's drives from the metadata"),
             }
             self.look(&known, &members).await;
             ready.replace(true);
         }
     }
 
-    /// Adds what is new in the log and takes away what it has removed.
+    /// Adds newly registered drives and drops removed ones.
     fn follow(&self, rows: &BTreeMap<DriveId, DriveRow>, known: &mut BTreeMap<DriveId, Arc<RemoteDrive>>) {
         known.retain(|drive, _| {
             let stays = rows.get(drive).is_some_and(|row| row.state != DriveState::Removed);
@@ -76,7 +74,7 @@ impl RemoteDrives {
         }
     }
 
-    /// Asks those of living nodes how they are, and gives up on the others.
+    /// Polls the drives of live nodes, and marks the other drives unreachable.
     async fn look(&self, known: &BTreeMap<DriveId, Arc<RemoteDrive>>, members: &Members) {
         let mut asked = Vec::new();
         for remote in known.values() {
@@ -90,14 +88,14 @@ impl RemoteDrives {
                 }
             }
         }
-        // What went wrong stands in each drive's health.
+        // Errors are recorded in each drive's health.
         if timeout(ANSWER_PATIENCE, join_all(asked)).await.is_err() {
-            tracing::debug!("not every drive said in time how it is");
+            tracing::debug!("some remote drives did not report their health in time");
         }
     }
 }
 
-/// Lets the pool know where everybody is.
+/// Updates the pool with the addresses of live members.
 fn meet(pool: &Pool, members: &Members) {
     for member in members.with(Standing::Alive) {
         if let Some(profile) = &member.profile
@@ -108,14 +106,14 @@ fn meet(pool: &Pool, members: &Members) {
     }
 }
 
-/// Addresses of everybody who is heard of, without asking the log: Raft needs them before there is one to ask.
+/// Feeds addresses from gossip to the pool. It does not use the metadata, because Raft needs the addresses first.
 pub async fn keep_addresses(pool: Arc<Pool>, mut members: follow::Receiver<Arc<Members>>, stop: CancellationToken) {
     let mut standing: BTreeMap<NodeId, (Standing, u64)> = BTreeMap::new();
     loop {
         let now = members.borrow_and_update().clone();
         for member in now.0.values() {
             let is = (member.standing, member.generation);
-            // Whoever is heard of again is not kept waiting for the end of a rest.
+            // Setting the address also ends the reconnection backoff of a node that has returned.
             if standing.insert(member.node, is) != Some(is)
                 && member.standing == Standing::Alive
                 && let Some(profile) = &member.profile

@@ -1,61 +1,75 @@
-//! What nodes ask of each other beside chunks, Raft and gossip: one service, each method with a file of its own.
+//! The control service: all RPCs between nodes other than chunks, Raft and gossip.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use cairn_cluster::service::{Declined, Failure, Reply, Request};
 use cairn_cluster::{Method, Service};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use crate::admin::drive;
-use crate::admin::status::forwarding::Telling;
-use crate::admin::unreadable;
-use crate::control::secret_manager::Doorkeeper;
-use crate::peers::damage_report;
-use crate::peers::latency_report;
 use crate::peers::leave::Leaving;
 use crate::peers::node_info::Introducing;
 use crate::peers::registration::Enlisting;
+use crate::peers::secret_manager::Doorkeeper;
 
-/// Which part a node has in the log.
+/// Registers a node and assigns its Raft member id.
 pub const ENLIST: Method = Method(1);
 
-/// How safe the data is, asked of the node that knows.
+/// Returns the cluster status, from the repair coordinator.
 pub const STATUS: Method = Method(2);
 
-/// What cannot be read, asked of the node that knows.
+/// Lists unreadable objects, from the repair coordinator.
 pub const UNREADABLE: Method = Method(6);
 
-/// What only a node can do or say that has a drive.
+/// Runs a drive operation on the node that owns the drive.
 pub const ON_SITE: Method = Method(7);
 
-/// Who is there, and what its calendar says.
+/// Returns a node's version, clock and known peers.
 pub const INTRODUCE: Method = Method(9);
 
-/// The asking node stops: nobody is to wait for it.
+/// Announces the sender's shutdown.
 pub const LEAVE: Method = Method(10);
 
-/// How long clients wait, asked by the node that repairs.
+/// Returns the latency of a node's clients to the repair coordinator.
 pub const WAITS: Method = Method(11);
 
-/// Which secrets a node accepts.
+/// Reads or changes a node's peer secrets.
 pub const PASS: Method = Method(12);
 
-/// What was found damaged, told to the node that repairs.
+/// Reports damaged chunks to the repair coordinator.
 pub const DAMAGED: Method = Method(13);
 
-/// The service.
+/// A service that starts after the listener. Until then its requests are declined as not ready.
+#[derive(Default)]
+pub struct DeferredService(OnceLock<Arc<dyn Service>>);
+
+impl DeferredService {
+    /// Starts serving. Panics if called twice.
+    pub fn set(&self, service: Arc<dyn Service>) {
+        assert!(self.0.set(service).is_ok(), "the service is already set");
+    }
+
+    fn get(&self) -> Result<&dyn Service, Declined> {
+        self.0.get().map(Arc::as_ref).ok_or(Declined::NotReady)
+    }
+}
+
+impl core::fmt::Debug for DeferredService {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.write_str("DeferredService(..)")
+    }
+}
+
+/// Dispatches each method to its handler.
 #[derive(Debug)]
 pub struct Control {
-    /// Nodes that ask for their part.
     pub enlisting: Arc<Enlisting>,
-    /// Nodes that ask how safe the data is.
-    pub telling: Arc<Telling>,
-    /// Whoever asks who is there.
+    /// Serves the requests that the admin API forwards between nodes.
+    pub admin: Arc<DeferredService>,
+    /// Serves the requests of repair.
+    pub repair: Arc<DeferredService>,
     pub introducing: Arc<Introducing>,
-    /// Nodes that stop.
     pub leaving: Arc<Leaving>,
-    /// Who is let in.
     pub doorkeeper: Arc<Doorkeeper>,
 }
 
@@ -64,14 +78,11 @@ impl Service for Control {
         async move {
             match request.method {
                 ENLIST => self.enlisting.answer(request).await,
-                STATUS => self.telling.answer().await,
+                STATUS | ON_SITE | UNREADABLE => self.admin.get()?.answer(request).await,
                 INTRODUCE => self.introducing.answer(),
-                WAITS => latency_report::answer(&self.telling),
-                DAMAGED => damage_report::answer(&self.telling, &request.head),
+                WAITS | DAMAGED => self.repair.get()?.answer(request).await,
                 PASS => self.doorkeeper.answer(&request.head).await,
                 LEAVE => self.leaving.answer(&request),
-                ON_SITE => drive::answer(&self.telling, &request.head).await,
-                UNREADABLE => unreadable::answer(&self.telling, &request.head).await,
                 _ => Err(Declined::NoMethod.into()),
             }
         }

@@ -10,8 +10,9 @@ pub fn raise_limit() {
     }
 }
 
-/// The most client connections, at most `wanted`. Half of the descriptors are kept for drives and other nodes: if clients could
-/// take them all, opening a file would fail and no newcomer could be accepted to displace a connection.
+/// The limit on client connections, at most `wanted`. Half of the descriptors are reserved for drives and other nodes:
+/// if clients could use them all, opening a file would fail, and no new connection could be accepted to displace an old
+/// one.
 pub fn connections_max(wanted: usize) -> usize {
     let limit = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
     let allowed = limit.map_or(wanted, |limit| wanted.min(limit / 2));

@@ -1,12 +1,12 @@
-//! The start of a node of a cluster.
+//! Starts a cluster node.
 //!
 //! ```text
-//! drives -> ties (others can reach them) -> part: [found | ask for an id | ask whether mine still stands]
-//!        -> log and Raft under that id -> caught up -> drives agreed with the log -> roles
+//! open drives -> peer network -> member id: bootstrap, register or validate
+//!             -> log and Raft under that id -> catch up -> reconcile drives -> repair and gateway
 //! ```
 //!
-//! Nothing waits for a calendar, and nothing is decided here about others: a node that was given up meanwhile is told so by
-//! whoever it asks, throws its old log away and comes back under another id.
+//! No step depends on the wall clock or decides anything about another node. A node that was removed from Raft while it
+//! was down learns that from any member, discards its log and rejoins under a new id.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -26,97 +26,97 @@ use cairn_storage_node::Membership;
 use cairn_storage_node::enlistment::Progress;
 use futures::future::LocalBoxFuture;
 
-use crate::admin::Outlook;
 use crate::config::cluster_secret::ClusterSecret;
 use crate::config::credentials::Credentials;
-use crate::control::secret_manager::Doorkeeper;
-use crate::control::voters::{self, Me};
+use crate::control::voters;
 use crate::drives::local::OwnDrives;
+use crate::drives::locked::Rooms;
+use crate::drives::raft_identity::Part;
 use crate::drives::topology;
+use crate::environment::Parts;
 use crate::peers::registration::{self, EnlistError, Question};
 use crate::peers::remote_drives::RemoteDrives;
+use crate::peers::secret_manager::Doorkeeper;
+use crate::peers::view::Me;
+use crate::peers::view::Outlook;
 use crate::peers::{Hearing, Ties, TiesOptions, summaries};
-use crate::runtime::raft_identity::Part;
+use crate::runtime::metadata_store::{Core, Seat};
 use crate::runtime::restart;
 use crate::runtime::root_key;
 use crate::runtime::root_key::RootKeySources;
 use crate::runtime::startup::{Opened, Phase, Startup};
-use crate::runtime::storage::{Core, Rooms, Seat};
-use crate::runtime::{Assembly, Ground, Intake, Parts};
+use crate::runtime::{Assembly, Ground, Intake};
 
-/// How often a node that has no part, or waits for the log, asks again.
+/// The delay between attempts to register or to open a session.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// How often a node asks, while it waits for the log, whether its id still stands for it.
+/// How often a node that cannot read the log checks that its member id is still valid.
 const DOUBT_EVERY: Duration = Duration::from_secs(5);
 
-/// How long a node that has an id asks, before it starts, whether it still stands for it. Those who could say may be
-/// waiting for this very node to have a majority again, so it does not wait for them; it goes on asking when it runs.
+/// Timeout for the membership check before Raft starts. It is short because the other nodes may need this one for their
+/// quorum; the check is repeated later.
 const FIRST_DOUBT: Duration = Duration::from_secs(2);
 
-/// How long a node whose log is no use to it asks for another id.
+/// How long a node with an unusable log tries to obtain a new member id.
 const OTHER_ID_MAX: Duration = Duration::from_secs(60);
 
-/// How many parity chunks the widest profile of a cluster is thought to have when the log is laid out on a node's drives:
-/// as many as STANDARD has with six drives.
+/// The minimum parity assumed when the log is laid out on a node's drives: that of STANDARD on six drives.
 const PARITY: u8 = 2;
 
-/// What a node does for its cluster.
+/// The roles of a node, apart from the gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Roles {
-    /// Its drives take chunks.
+    /// Stores chunks on its drives.
     pub storage: bool,
-    /// It may be given a vote.
+    /// Can be promoted to Raft voter.
     pub metadata: bool,
-    /// It repairs, when it holds the lease.
+    /// Runs repair while it holds the repair lease.
     pub repair: bool,
 }
 
-/// What a node of a cluster is started with.
+/// The options of `NodeRuntime::join`.
 #[derive(Debug)]
 pub struct MemberOptions {
-    /// Its drives' directories.
+    /// The drive directories.
     pub dirs: Vec<PathBuf>,
-    /// The cluster.
     pub cluster: ClusterId,
-    /// Its secret.
     pub secret: ClusterSecret,
-    /// Whom it lets in.
+    /// The secrets that authenticate peers.
     pub doorkeeper: Arc<Doorkeeper>,
-    /// Whether it forms the cluster if it has no part yet and nobody else has one.
+    /// Bootstraps the cluster if this node is not a member and no seed can register it.
     pub form: bool,
-    /// Where it listens for other nodes.
+    /// The address on which other nodes reach this one.
     pub listen: SocketAddr,
-    /// Where anybody of the cluster may be.
+    /// Peer addresses of some other nodes.
     pub seeds: Vec<SocketAddr>,
-    /// Where it serves S3, for others to tell people.
+    /// The S3 address, which is announced in gossip.
     pub s3: Option<SocketAddr>,
-    /// Whether it serves it with TLS.
+    /// Whether S3 is served over TLS.
     pub tls: bool,
-    /// What fails together with it.
+    /// The failure domain.
     pub zone: String,
-    /// What it does.
     pub roles: Roles,
-    /// When silence means what.
+    /// The timeouts of the failure detector.
     pub detection: Detection,
-    /// How sessions are kept alive.
+    /// Session lifetime and renewal intervals.
     pub sessions: SessionPolicy,
-    /// The latest version of the state machine's function that it takes part in: that of this release, but in tests of upgrades.
+    /// The highest supported state machine version. Only upgrade tests lower it.
     pub function: u8,
-    /// How nodes hear of each other.
     pub hearing: Hearing,
     /// Receives the phase of the start.
     pub startup: Arc<Startup>,
-    /// The way to them.
+    /// The network to the other nodes.
     pub network: Arc<dyn Network>,
-    /// The root key that the person demands, if any.
+    /// The root key from the environment, if it is set.
     pub demanded: Option<Credentials>,
-    /// The key in `credentials.json`: used if none is demanded and the log has no root key that can be decrypted.
+    /// The key in `credentials.json`. It is used if the environment sets none and the log has no root key that can be
+    /// decrypted.
     pub first_key: Option<Credentials>,
 }
 
 impl Assembly {
-    /// Starts a node of a cluster. Returns when it follows the log and every role runs; without a majority it waits.
+    /// Starts a cluster node. Returns once it has caught up with the log and all components run. Without a quorum it
+    /// keeps waiting.
     pub fn join(
         parts: Parts,
         options: MemberOptions,
@@ -135,9 +135,9 @@ impl Assembly {
         let open = || Rooms::open_node(&parts, &options.dirs, options.cluster, &options.secret);
         let rooms = restart::patiently(open).await?;
         let mut part = Part::begin(&rooms)?;
-        // What the data survives is not a matter of one node; a node without any drive would be none.
+        // Redundancy spans the cluster, so a node starts as long as one of its drives works.
         let own = Arc::new(OwnDrives::open(&parts, &rooms, &[], rooms.dirs().len() + rooms.failing().len() - 1)?);
-        // A call from outside is never passed on: only this node's own drives are behind the listener.
+        // The listener gets a separate set with only local drives, so that a peer's request is never forwarded.
         let (drives, served) = (own.stores(), own.stores());
         let mut ties = tie(&parts, &options, &rooms, &part, served).await?;
         let core = follow(&parts, &options, &rooms, &mut part, &mut ties, (&own, &drives)).await?;
@@ -147,12 +147,12 @@ impl Assembly {
         rooms.mark_formed()?;
         let client = patiently(|| core.node.client(SessionKind::Gateway)).await?;
         let notices =
-            if options.roles.storage { topology::agree(&client, &rooms, &part, &ties).await? } else { Vec::new() };
+            if options.roles.storage { topology::agree(&client, &rooms, &part, &ties.pool).await? } else { Vec::new() };
         topology::record_location(&client, &rooms, Some(ties.profile().address)).await;
         ties.enlisting.serve(client.clone());
         keep_ties(&ties, &core, &client, &drives, options.roles.metadata).await?;
         let outlook = outlook(&options, &ties, &core);
-        let log_drives = crate::drives::log_drives(&rooms, &core, &client, Some(PARITY));
+        let log_drives = super::log_drives(&rooms, &core, &client, Some(PARITY));
         let ground = Ground {
             core,
             own,
@@ -171,9 +171,10 @@ impl Assembly {
         Ok(assembly)
     }
 
-    /// Ends when the cluster says that this process takes part no more: it was away, stopped by somebody or cut off, and its seat was given
-    /// to another. Another start takes part under another id, or is told that the node was removed. Asked only while the log cannot be read
-    /// here, because whoever is not a member any more hears nothing else.
+    /// Completes when the cluster reports that this member was removed, for example during a partition. After a restart
+    /// the node rejoins under a new id, or learns that it was removed permanently.
+    ///
+    /// A removed member receives no Raft messages, so the check runs only while reads fail.
     pub async fn dismissed(&self) -> NodeFailure {
         let (Some(ties), Some(question)) = (&self.ties, &self.question) else { return std::future::pending().await };
         loop {
@@ -185,14 +186,16 @@ impl Assembly {
             match registration::ask(&ties.pool, &ties.addresses(), question).await {
                 Ok(member) if Some(member) == question.member => {}
                 Err(EnlistError::Unavailable(_)) => {}
-                Ok(_) => return NodeFailure::Log("another node has this one's part in it".to_owned()),
+                Ok(_) => {
+                    return NodeFailure::Log("this node's Raft member was removed while it was unreachable".to_owned());
+                }
                 Err(error) => return NodeFailure::Log(error.to_string()),
             }
         }
     }
 }
 
-/// What a node asks to get its part.
+/// The registration request of a node without a member id.
 fn question(options: &MemberOptions, rooms: &Rooms) -> Question {
     Question {
         node: rooms.node(),
@@ -237,7 +240,7 @@ async fn tie(
     Ties::start(tying, options.doorkeeper.clone(), options.network.clone(), shared).await
 }
 
-/// Starts the log under the node's id and waits until it is caught up, under another id where that has to be.
+/// Starts Raft under the node's member id and waits until it has caught up. Rejoins under a new id if necessary.
 async fn follow(
     parts: &Parts,
     options: &MemberOptions,
@@ -269,16 +272,17 @@ async fn follow(
         };
         let core = match Core::start(parts, rooms, seat, Orders::default()).await {
             Ok(core) => core,
-            // Others have what is lost here. Only once a majority of them has given this node another id is the old log thrown away.
+            // The other nodes have the data. The old log is discarded only after a quorum has assigned a new id.
             Err(error) if is_forgotten(&error) || rows_are_lost(&error) => {
                 let (member, why) = (membership.member, format!("{error:#}"));
                 tracing::warn!(
                     member,
                     why,
-                    "this node cannot go on with its log or rows: it asks the others for another id"
+                    "this node's log or metadata is unusable; requesting a new member id from the cluster"
                 );
                 options.startup.enter(Phase::Admission);
-                // Where nobody can give one the next start looks at the drives again: they may be back.
+                // Without a quorum, exit: the next start inspects the drives again, and the missing ones may have
+                // returned.
                 let told = tokio::time::timeout(OTHER_ID_MAX, ask_until_told(ties, &question)).await;
                 let member = told.map_err(|_| error.context(unusable_log_advice(&options.dirs)))??;
                 membership = part.join(rooms, member)?;
@@ -301,13 +305,13 @@ async fn follow(
             biased;
             ready = core.node.ready() => match ready {
                 Ok(()) => return Ok(core),
-                // The founder forms it next; anybody else was never sent a log.
+                // The first node bootstraps the cluster next. For any other node this is an error.
                 Err(StartError::NotFormed) if membership.progress == Progress::Founding => return Ok(core),
                 Err(error) => return Err(error.into()),
             },
             member = given_up => {
                 let member = member?;
-                tracing::warn!(old = membership.member, new = member, "this node was given up meanwhile: it joins under another id");
+                tracing::warn!(old = membership.member, new = member, "this node was removed from Raft while it was down; rejoining under a new member id");
                 options.startup.enter(Phase::Opening);
                 ties.introducing.set_has_log(false);
                 ties.raft.close();
@@ -328,8 +332,8 @@ fn unusable_log_advice(dirs: &[PathBuf]) -> String {
     )
 }
 
-/// Whether the log that goes with the node's id is not there any more, has an entry that no drive can give back, or lies on too few
-/// drives to be written. The others have it too, and the id under which more was promised than can be kept is used no more.
+/// Whether the log is missing, has an unreadable entry, or is on too few drives to be written. The member can then no
+/// longer honor its votes and acknowledgments, so its id must not be used again.
 fn is_forgotten(error: &anyhow::Error) -> bool {
     let lost = |cause: &(dyn std::error::Error + 'static)| match cause.downcast_ref() {
         Some(OpLogError::Refused { refusal, .. }) => is_lost(refusal),
@@ -342,8 +346,8 @@ fn is_forgotten(error: &anyhow::Error) -> bool {
     error.chain().any(lost)
 }
 
-/// Whether a log that is refused so is no more use to this node: it is gone, or damaged on all drives, or too many drives are missing
-/// that may have the newest of it. They may come back; the others have it today.
+/// Whether the log is missing, damaged on all drives, or possibly newest on drives that are missing. Those drives may
+/// return, but the other nodes have the entries now.
 fn is_lost(refusal: &Refusal) -> bool {
     match refusal {
         Refusal::LogLost { .. } | Refusal::TooManyMissing { .. } => true,
@@ -352,12 +356,12 @@ fn is_lost(refusal: &Refusal) -> bool {
     }
 }
 
-/// Whether the rows cannot be read from any copy that this node has.
+/// Whether no local copy of the LSM store is readable.
 fn rows_are_lost(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| matches!(cause.downcast_ref(), Some(StartError::Rows(_))))
 }
 
-/// Which id the node starts under.
+/// Determines the member id to start with.
 async fn settle_part(
     part: &mut Part,
     rooms: &Rooms,
@@ -367,7 +371,8 @@ async fn settle_part(
 ) -> anyhow::Result<Membership> {
     match part.membership() {
         None if form => {
-            // Somebody may have formed it before, and this node may have lost its drives since: it must not form it twice.
+            // Try to register first: the cluster may exist, and this node may have lost its drives. It must not
+            // bootstrap a second time.
             match registration::ask(&ties.pool, &ties.addresses(), question).await {
                 Ok(member) => part.join(rooms, member),
                 Err(EnlistError::Unavailable(_)) => part.found(rooms),
@@ -385,7 +390,7 @@ async fn settle_part(
             match tokio::time::timeout(FIRST_DOUBT, registration::ask(&ties.pool, &addresses, &asked)).await {
                 Ok(Ok(member)) if member == known.member => Ok(known),
                 Ok(Ok(member)) => part.join(rooms, member),
-                // All nodes may be starting at once, and then nobody knows yet.
+                // If all nodes are starting at once, none can respond yet.
                 Ok(Err(EnlistError::Unavailable(_))) | Err(_) => Ok(known),
                 Ok(Err(error @ EnlistError::Refused(_))) => Err(error.into()),
             }
@@ -393,7 +398,7 @@ async fn settle_part(
     }
 }
 
-/// Asks until somebody knows.
+/// Retries the registration until a member decides.
 async fn ask_until_told(ties: &Ties, question: &Question) -> anyhow::Result<u64> {
     let mut last = String::new();
     loop {
@@ -401,7 +406,7 @@ async fn ask_until_told(ties: &Ties, question: &Question) -> anyhow::Result<u64>
             Ok(member) => return Ok(member),
             Err(EnlistError::Unavailable(reason)) => {
                 if reason != last {
-                    tracing::info!(reason, "waiting for the cluster to give this node a part");
+                    tracing::info!(reason, "waiting for the cluster to admit this node");
                     last = reason;
                 }
             }
@@ -411,7 +416,7 @@ async fn ask_until_told(ties: &Ties, question: &Question) -> anyhow::Result<u64>
     }
 }
 
-/// Ends with another id when somebody says that the one there is stands for nobody.
+/// Completes with a new member id when the cluster reports that the current one is no longer valid.
 async fn given_up(ties: &Ties, question: &Question, membership: Membership) -> anyhow::Result<u64> {
     let asked = Question { member: Some(membership.member), ..question.clone() };
     loop {
@@ -425,7 +430,7 @@ async fn given_up(ties: &Ties, question: &Question, membership: Membership) -> a
     }
 }
 
-/// Starts what keeps the ties in agreement with the log, and waits until every drive that can be reached is known.
+/// Starts the remote drive task and the voter reconciler, and waits for the first poll of the remote drives.
 async fn keep_ties(
     ties: &Ties,
     core: &Core,
@@ -441,13 +446,12 @@ async fn keep_ties(
     };
     let (looked, mut first) = follow::follow(false);
     ties.tasks.spawn(remote.keep(looked, ties.stop.clone()));
-    first.wait_for(|looked| *looked).await.context("the drives of other nodes are not looked at")?;
+    first.wait_for(|looked| *looked).await.context("the remote drive task stopped")?;
     let me = me(core, may_vote);
     ties.tasks.spawn(voters::look_after(core.node.clone(), client.clone(), me, ties.members(), ties.stop.clone()));
     Ok(())
 }
 
-/// The other nodes as this one sees them.
 fn outlook(options: &MemberOptions, ties: &Ties, core: &Core) -> Outlook {
     Outlook {
         me: me(core, options.roles.metadata),
@@ -459,16 +463,17 @@ fn outlook(options: &MemberOptions, ties: &Ties, core: &Core) -> Outlook {
     }
 }
 
-/// This node among the others.
 fn me(core: &Core, may_vote: bool) -> Me {
     Me { node: core.identity.node, member: core.identity.voter.0, may_vote }
 }
 
-/// Proposes again what nobody knows about: an election may be under way.
+/// Retries while the metadata is unavailable, for example during an election.
 async fn patiently<T>(attempt: impl AsyncFn() -> Result<T, ProposeError>) -> Result<T, ProposeError> {
     loop {
         match attempt().await {
-            Err(ProposeError::Unavailable(reason)) => tracing::info!(reason, "waiting for the log"),
+            Err(ProposeError::Unavailable(reason)) => {
+                tracing::info!(reason, "waiting for the metadata to become available")
+            }
             other => return other,
         }
         tokio::time::sleep(ASK_EVERY).await;

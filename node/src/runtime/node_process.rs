@@ -1,5 +1,7 @@
-//! `cairn node`: one member of a cluster, as its file says.
+//! The main loop of `cairn node`: starts a cluster node, serves until shutdown, and restarts in process after a
+//! recoverable failure.
 
+use crate::runtime::not_ready;
 use std::convert::Infallible;
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -35,21 +37,22 @@ use crate::config::peers_file;
 use crate::config::state_dir::{RunningNode, nodes_path, tell_node, unless_full};
 use crate::config::tls::{self, TlsConfig};
 use crate::console;
-use crate::control::secret_manager::Doorkeeper;
+use crate::environment::Parts;
 use crate::fault_injection::clock_skew::WrongClock;
 use crate::metrics;
+use crate::peers::secret_manager::Doorkeeper;
 use crate::peers::{GOSSIP_EVERY, Hearing};
+use crate::runtime::Assembly;
 use crate::runtime::member::{MemberOptions, Roles};
 use crate::runtime::restart::{self, Again};
 use crate::runtime::standalone::Ending;
 use crate::runtime::startup::Startup;
-use crate::runtime::{Assembly, Parts};
 
-/// How long an address may stay in use, and how often that is looked at.
+/// How long to retry an address that is in use, and the delay between attempts.
 const ADDRESS_PATIENCE: Duration = Duration::from_secs(5);
 const ADDRESS_REST: Duration = Duration::from_millis(50);
 
-/// A grace time below this is somebody's who watches.
+/// A grace period shorter than this indicates a development cluster.
 const HASTY: Duration = Duration::from_secs(60);
 
 /// The options of `cairn node`.
@@ -69,15 +72,15 @@ pub struct NodeOptions {
     pub until_input_ends: bool,
 }
 
-/// Where rows stand that are in no run yet: in memory, or, for who has little of that, in sled.
+/// Memtables are in memory, or in sled on machines with little memory.
 fn overlays(config: &NodeConfig) -> anyhow::Result<Arc<dyn Overlays>> {
-    Ok(match &config.overlay {
+    Ok(match &config.memtable_dir {
         None => Arc::new(MemoryOverlays),
         Some(directory) => Arc::new(SledOverlays::discard_and_open(directory.clone())?),
     })
 }
 
-/// Runs until it is told to end.
+/// Runs until a shutdown signal or an unrecoverable failure.
 pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
     let mut ending = Ending::listen()?;
     let mut config = NodeConfig::read(&args.config)?;
@@ -89,7 +92,7 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
     let demanded = Credentials::from_environment()?;
     let mut listener = listen(config.s3.filter(|_| config.has(Role::Gateway)), "serve S3").await?;
     let s3 = listener.as_ref().map(TcpListener::local_addr).transpose()?;
-    let measured = listen(config.metrics, "tell metrics").await?;
+    let measured = listen(config.metrics, "serve metrics").await?;
     let parts = Parts {
         files: Arc::new(RealFiles),
         overlays: overlays(&config)?,
@@ -97,13 +100,13 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
         clock: WrongClock::over(SystemClock::start(), Duration::from_secs(args.clock_ahead)),
         entropy: SystemEntropy::shared(),
         shell: Shell::Thread,
-        history: config.history,
+        log_retention: config.log_retention,
     };
     let tls = config.tls.as_ref().map(TlsConfig::open).transpose()?;
     let network = match config.node_tls.as_ref().map(NodeTlsConfig::open).transpose()? {
         None => TcpNetwork::shared(),
         Some(tls) => {
-            // For as long as the process lives.
+            // Runs for the lifetime of the process.
             tokio::spawn(tls.clone().keep());
             tls.network()
         }
@@ -126,7 +129,7 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
             )
         };
         let (startup, printing) = (options.startup.clone(), options.startup.clone().print_slow_phases());
-        let starting = Assembly::join(parts.clone(), options, repair_config(&config.patience), gateway);
+        let starting = Assembly::join(parts.clone(), options, repair_config(&config.timeouts), gateway);
         let assembly = tokio::select! {
             biased;
             () = ending.asked() => return Ok(()),
@@ -136,9 +139,8 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
             never = turn_away(listener.as_ref(), tls.clone(), startup) => match never {},
         };
         drop(printing);
-        let _peers =
-            config.told_in.clone().zip(assembly.members()).map(|(dir, members)| peers_file::keep(dir, members));
-        // In this order: whoever has had an answer may run a command next.
+        let _peers = config.state.clone().zip(assembly.members()).map(|(dir, members)| peers_file::keep(dir, members));
+        // Record the address before serving: a client that gets a response may run a command next.
         tell(&config, &assembly, s3)?;
         let serving = listener.as_ref().map(restart::another).transpose()?.map(|listener| assembly.serve(listener));
 
@@ -153,7 +155,7 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
                 never = &mut telling => match never {},
             };
             if failure.is_none() {
-                // Who connects from now on is refused by the system, and does not wait for nobody.
+                // Close the socket, so that new connections are refused instead of queued.
                 listener = None;
             }
             let cut = tokio::select! {
@@ -163,7 +165,7 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
             (ended, failure, cut)
         };
         if cut > 0 {
-            console::notice(format_args!("{cut} connections were cut: their requests took too long"));
+            console::notice(format_args!("closed {cut} connections whose requests did not finish in time"));
         }
         let Some(cause) = failure else {
             let stopped = assembly.stop().await;
@@ -174,19 +176,19 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
         if !restart::roles_end(assembly.stop()).await || !again.after(&cause) {
             return Err(cause.into());
         }
-        console::notice(format_args!("{cause}; starting again with the drives that answer"));
+        console::notice(format_args!("{cause}; restarting with the working drives"));
     }
 }
 
-/// Listens where that is wished, to do something there.
+/// Binds `address`, if it is set. `purpose` completes the error message.
 async fn listen(address: Option<SocketAddr>, what: &str) -> anyhow::Result<Option<TcpListener>> {
     let Some(address) = address else { return Ok(None) };
     let bound = bind(address).await;
     Ok(Some(bound.with_context(|| format!("cannot {what} on {address}"))?))
 }
 
-/// Takes an address. One that is in use may be given back in a moment: by the process that was this node and has just been
-/// killed, whose threads end one after the other.
+/// Binds an address, retrying while it is in use: a killed predecessor releases it only after all its threads have
+/// exited.
 async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let until = tokio::time::Instant::now() + ADDRESS_PATIENCE;
     loop {
@@ -200,19 +202,19 @@ async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 fn gateway_config(config: &NodeConfig, tls: Option<Arc<Tls>>) -> GatewayConfig {
-    let balancer_patience = Duration::from_secs(config.patience.balancer_seconds);
+    let balancer_patience = Duration::from_secs(config.timeouts.shutdown_delay_seconds);
     GatewayConfig { signature_v2: config.signature_v2, tls, balancer_patience, ..GatewayConfig::default() }
 }
 
 async fn turn_away(listener: Option<&TcpListener>, tls: Option<Arc<Tls>>, startup: Arc<Startup>) -> Infallible {
     match listener {
-        Some(listener) => crate::runtime::not_ready::turn_away(listener, tls, startup).await,
+        Some(listener) => not_ready::turn_away(listener, tls, startup).await,
         None => std::future::pending().await,
     }
 }
 
-/// Ends when standard input does, if that is asked for; else never. Standard input must be a pipe then: a thread that reads
-/// it would be waited for when the process wants to end.
+/// If `enabled`, completes when standard input closes. It must be a pipe, because a blocking read on a thread would
+/// delay the exit.
 async fn input_ends(asked: bool) -> io::Result<()> {
     if !asked {
         return std::future::pending().await;
@@ -247,20 +249,20 @@ fn member_options(
         tls: config.tls.is_some(),
         zone: config.zone.clone(),
         roles,
-        detection: Detection::new(GOSSIP_EVERY, config.patience.grace()),
-        sessions: session_policy(&config.patience),
+        detection: Detection::new(GOSSIP_EVERY, config.timeouts.grace()),
+        sessions: session_policy(&config.timeouts),
         function: cairn_state_machine::FUNCTION_VERSION,
         hearing: Hearing::Gossip,
         startup: Arc::default(),
         network: network.clone(),
         demanded,
-        first_key: config.told_in.as_deref().and_then(Credentials::saved_in),
+        first_key: config.state.as_deref().and_then(Credentials::saved_in),
     }
 }
 
-/// A session is renewed six times in its life, so that a lost renewal ends none.
-fn session_policy(patience: &Patience) -> SessionPolicy {
-    let term = Duration::from_secs(patience.session_seconds);
+/// A session is renewed at least six times per term, so that one lost renewal does not end it.
+fn session_policy(timeouts: &Patience) -> SessionPolicy {
+    let term = Duration::from_secs(timeouts.session_seconds);
     let usual = SessionPolicy::default();
     SessionPolicy {
         term,
@@ -269,21 +271,21 @@ fn session_policy(patience: &Patience) -> SessionPolicy {
     }
 }
 
-/// Where a person waits for seconds, everything is looked at more often.
-fn repair_config(patience: &Patience) -> RepairConfig {
-    let usual = if patience.grace() < HASTY { RepairConfig::for_dev() } else { RepairConfig::default() };
+/// A development cluster uses shorter intervals throughout.
+fn repair_config(timeouts: &Patience) -> RepairConfig {
+    let usual = if timeouts.grace() < HASTY { RepairConfig::for_dev() } else { RepairConfig::default() };
     RepairConfig {
-        unheard_grace: patience.grace(),
-        reshape_exposed_after: Duration::from_secs(patience.reshape_exposed_seconds),
-        reshape_rest_after: Duration::from_secs(patience.reshape_rest_seconds),
+        unheard_grace: timeouts.grace(),
+        reshape_exposed_after: Duration::from_secs(timeouts.reencode_degraded_seconds),
+        reshape_rest_after: Duration::from_secs(timeouts.reencode_all_seconds),
         ..usual
     }
 }
 
-/// Says that the node runs, to whoever started it.
+/// Records the node in the state directory and prints that it is ready.
 fn tell(config: &NodeConfig, assembly: &Assembly, s3: Option<SocketAddr>) -> anyhow::Result<()> {
     let (node, endpoint) = (assembly.node(), s3.map(|address| tls::endpoint(address, config.tls.is_some())));
-    if let Some(dir) = &config.told_in {
+    if let Some(dir) = &config.state {
         let running = RunningNode {
             id: node.to_string(),
             pid: std::process::id(),
@@ -295,13 +297,13 @@ fn tell(config: &NodeConfig, assembly: &Assembly, s3: Option<SocketAddr>) -> any
     }
     let serves = endpoint.map_or_else(|| "runs".to_owned(), |endpoint| format!("serves S3 on {endpoint}"));
     let mut out = std::io::stdout().lock();
-    // Whoever started it may have gone; the node does not need him.
+    // Ignore errors: the parent process may have closed the pipe.
     let said = writeln!(out, "node {node} {serves}").and_then(|()| {
         assembly.notices().iter().try_for_each(|notice| writeln!(out, "  note  {notice}"))?;
         out.flush()
     });
     if let Err(error) = said {
-        tracing::debug!(%error, "nobody reads what this node says");
+        tracing::debug!(%error, "cannot write to standard output");
     }
     Ok(())
 }

@@ -1,7 +1,8 @@
-//! What S3 clients are told by a node that does not follow the log yet: come back later. Its address is taken from the first
-//! moment on, and a connection that nobody answers would look like a node that hangs.
+//! Responds with 503 while a node starts. The S3 address is bound from the beginning, and unanswered connections would
+//! make the node appear hung.
 //!
-//! Once its log is open, the node also serves the diagnostics that need no quorum: it may be waiting for one for a long time.
+//! Once its log is open, the node also serves the diagnostics that need no quorum, because it may wait a long time for
+//! one.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -32,16 +33,15 @@ use crate::runtime::startup::{Opened, Phase, Startup};
 /// The most connections at a time. One more displaces the oldest connection of the source address that has the most.
 const CONNECTIONS_MAX: usize = 256;
 
-/// How long a client may take for the head of its request.
 const HEAD_PATIENCE: Duration = Duration::from_secs(5);
 
-/// How long after a refused accept the next one is tried.
+/// Delay after a failed accept.
 const ACCEPT_REST: Duration = Duration::from_millis(50);
 
 /// How long a connection may last, including a TLS handshake and a probe of the other nodes.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Answers everybody so, for as long as it is asked to.
+/// Serves until dropped.
 pub async fn turn_away(listener: &TcpListener, tls: Option<Arc<Tls>>, startup: Arc<Startup>) -> Infallible {
     let slots = Slots::new(CONNECTIONS_MAX);
     let mut connections = JoinSet::new();
@@ -49,7 +49,7 @@ pub async fn turn_away(listener: &TcpListener, tls: Option<Arc<Tls>>, startup: A
         let (stream, peer) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "a connection could not be accepted");
+                tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_REST).await;
                 continue;
             }
@@ -60,7 +60,7 @@ pub async fn turn_away(listener: &TcpListener, tls: Option<Arc<Tls>>, startup: A
             if let Err(error) =
                 tokio::time::timeout(CONNECTION_TIMEOUT, serving).await.unwrap_or_else(|late| Err(late.into()))
             {
-                tracing::debug!(%error, "a client did not wait to be turned away");
+                tracing::debug!(%error, "a connection failed during startup");
             }
         }));
     }
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn whoever_comes_too_early_is_told_so() {
+    async fn request_during_startup_gets_503() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let client = async {

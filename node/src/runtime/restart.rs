@@ -1,11 +1,13 @@
-//! A process whose log or rows have failed begins again by itself, where another start is what mends it.
+//! In-process restart after a failure of the log or the LSM store.
 //!
 //! ```text
-//! too few drives of the log are left, or its rows cannot be read -> the roles end -> a start, which looks what each drive has
-//!     alone:           all of the log is there -> goes on, or is read and says why nothing can be written
-//!     in a cluster:    too little of it is     -> takes part under another id, with what the others have
+//! too few log drives, or unreadable runs -> stop all components -> start again and inspect the drives
+//!     standalone:   the log is complete -> continue, or serve reads and report why writes fail
+//!     cluster node: the log is unusable -> rejoin under a new member id
 //! ```
-//! Connections wait meanwhile: the process keeps its address. What fails again soon is for whoever looks after processes.
+//!
+//! The process keeps its listening socket, so connections wait meanwhile. If it fails again soon, it exits and leaves
+//! the restart to the service manager.
 
 use std::future::Future;
 use std::io;
@@ -20,46 +22,44 @@ use tokio::time::Instant;
 
 use crate::runtime::shutdown::LeftBehind;
 
-/// Who fails sooner than this after another start has nothing to expect of a third one.
+/// Do not restart again if the previous restart was less than this long ago.
 const LIFE_LEAST: Duration = Duration::from_secs(30);
 
-/// How long what was open a moment ago may stay locked: the last that reads from it may be about to let it go.
+/// How long to wait for a directory lock, which the last reader of a closed drive may still hold.
 const LOCKS_MAX: Duration = Duration::from_secs(5);
 
-/// How often a lock is tried.
 const LOCKS_REST: Duration = Duration::from_millis(50);
 
-/// How the roles of a process came to their end.
+/// Why serving stopped.
 #[derive(Debug)]
 pub enum Ended {
-    /// Somebody asked for it.
+    /// A shutdown signal arrived.
     Asked,
-    /// Something failed that only another start mends.
+    /// A failure requires a restart.
     Failed(Failed),
 }
 
-/// What another start needs to know of the one before.
+/// What a restart needs from the previous run.
 #[derive(Debug)]
 pub struct Failed {
-    /// What failed.
     pub cause: NodeFailure,
-    /// Directories of drives that were taken in since, which no list has yet.
+    /// The directories of drives added since startup, which are not in the configuration yet.
     pub taken_in: Vec<PathBuf>,
 }
 
-/// Remembers when the process began again.
+/// Decides whether to restart in process.
 #[derive(Debug, Default)]
 pub struct Again {
     last: Option<Instant>,
 }
 
 impl Again {
-    /// Whether to begin again after this. To be asked once for each failure.
+    /// Whether to restart after this failure. Call it once for each failure.
     pub fn after(&mut self, cause: &NodeFailure) -> bool {
         let now = Instant::now();
         let mends = match cause {
             NodeFailure::Log(_) | NodeFailure::Rows { .. } => true,
-            // What this release cannot apply it cannot apply the next time either.
+            // An entry that this release cannot apply would fail again.
             NodeFailure::Entry { .. } | NodeFailure::Raft(_) => false,
         };
         let soon = self.last.is_some_and(|last| now.duration_since(last) < LIFE_LEAST);
@@ -70,15 +70,15 @@ impl Again {
     }
 }
 
-/// Waits for the end of the roles, whose errors are consequences of what failed before. Whether they came to it: what is left behind
-/// may hold the directories for ever, and then only the end of the process is left.
+/// Waits for the components to stop, ignoring errors caused by the original failure. Returns false if one was
+/// abandoned: it may hold the directory locks forever, so the process must exit.
 pub async fn roles_end(ending: impl Future<Output = anyhow::Result<()>>) -> bool {
     let Err(error) = ending.await else { return true };
-    tracing::info!(error = format!("{error:#}"), "not everything ended in order");
+    tracing::info!(error = format!("{error:#}"), "errors while stopping for a restart");
     !error.is::<LeftBehind>()
 }
 
-/// Opens directories that this process, or one that was just killed, may still be letting go.
+/// Retries `open` while a directory is still locked by this process or a killed predecessor.
 pub async fn patiently<T>(open: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let until = Instant::now() + LOCKS_MAX;
     loop {
@@ -91,7 +91,7 @@ pub async fn patiently<T>(open: impl Fn() -> anyhow::Result<T>) -> anyhow::Resul
     }
 }
 
-/// Another listener at the same address: connections that come while nobody accepts them wait in the kernel's queue.
+/// Duplicates a listener. While no copy accepts connections, they wait in the kernel's queue.
 pub fn another(listener: &TcpListener) -> io::Result<TcpListener> {
     let same = listener.as_fd().try_clone_to_owned()?;
     TcpListener::from_std(std::net::TcpListener::from(same))
@@ -102,18 +102,18 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn it_begins_again_once_and_then_after_a_while() {
+    async fn restarts_are_rate_limited() {
         let log = || NodeFailure::Log("two of three drives are gone".into());
         let mut again = Again::default();
         assert!(!again.after(&NodeFailure::Entry { index: 7, reason: "from a later release".into() }));
         assert!(again.after(&log()));
-        assert!(!again.after(&log()), "it did not help");
+        assert!(!again.after(&log()), "no second restart within the interval");
         tokio::time::advance(LIFE_LEAST).await;
         assert!(again.after(&log()));
     }
 
     #[tokio::test]
-    async fn who_comes_between_two_listeners_waits() {
+    async fn connection_waits_between_two_listeners() {
         let kept = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = kept.local_addr().unwrap();
         drop(another(&kept).unwrap());

@@ -1,8 +1,9 @@
-//! Forming the cluster with its root key, and deciding at each later start which root key is in force.
+//! Bootstraps the cluster with its root key, and decides at each later start which root key is in force.
 //!
 //! ```text
 //! the environment -> a root key in the log that can be decrypted -> credentials.json -> a new key (standalone), or wait (node)
 //! ```
+//!
 //! A root key that cannot be decrypted is left in the log, so that restoring the right cluster file restores it.
 
 use std::ops::ControlFlow;
@@ -19,9 +20,11 @@ use cairn_state_machine::{Operation, Outcome, RowSource};
 use minicbor::bytes::ByteVec;
 
 use crate::config::credentials::Credentials;
+use crate::drives::locked::Rooms;
+use crate::drives::raft_identity::FIRST_VOTER;
 use crate::drives::topology::new_drive;
-use crate::runtime::Parts;
-use crate::runtime::storage::{Core, FIRST_VOTER, Rooms};
+use crate::environment::Parts;
+use crate::runtime::storage::Core;
 
 /// How often a node without a usable root key checks whether another node has set one.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -35,7 +38,8 @@ pub struct RootKeySources {
     pub saved: Option<Credentials>,
 }
 
-/// Waits until the metadata is ready, forming the cluster in `zone` if it is new, and returns the root key in force.
+/// Waits until the metadata is ready, bootstrapping the cluster in `zone` if it is new, and returns the root key in
+/// force.
 pub async fn settle(
     parts: &Parts,
     core: &Core,

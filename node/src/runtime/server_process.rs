@@ -1,4 +1,4 @@
-//! `cairn server`: one machine, for production. All roles in one process, on the directories that it is given.
+//! The main loop of `cairn server`: a standalone server with all roles in one process.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -19,13 +19,15 @@ use crate::config::master_keys;
 use crate::config::server::ServerConfig;
 use crate::config::tls::TlsConfig;
 use crate::console;
-use crate::drives::discovery::{Found, Without};
+use crate::drives::discovery::{self, Found, Without};
+use crate::drives::locked::Rooms;
 use crate::drives::topology::Absent;
+use crate::drives::topology::Beginning;
+use crate::environment::Parts;
+use crate::runtime::Assembly;
 use crate::runtime::restart::{self, Again, Ended};
 use crate::runtime::root_key::RootKeySources;
 use crate::runtime::standalone::{self, Ending, Place};
-use crate::runtime::storage::Rooms;
-use crate::runtime::{Assembly, Beginning, Parts};
 
 /// The options of `cairn server` that have no key in the configuration file.
 #[derive(Debug)]
@@ -40,7 +42,7 @@ pub struct ServerOptions {
     pub index_cache_mib: Option<NonZeroU16>,
 }
 
-/// Runs until it is told to end.
+/// Runs until a shutdown signal or an unrecoverable failure.
 pub async fn run(mut config: ServerConfig, args: ServerOptions) -> anyhow::Result<()> {
     let mut ending = Ending::listen()?;
     let demanded = Credentials::from_environment()?;
@@ -50,8 +52,8 @@ pub async fn run(mut config: ServerConfig, args: ServerOptions) -> anyhow::Resul
         key_files::require_outside_drives(&tls.key, &config.drives)?;
     }
     let files = RealFiles::shared();
-    // Everything that can be refused is refused before anything is made: first the directories, then the address.
-    let mut found = crate::drives::discovery::look(&*files, &config.drives, args.form)?;
+    // Validate the directories and bind the address before anything is created.
+    let mut found = discovery::look(&*files, &config.drives, args.form)?;
     let mut place = Place::take(config.listen, config.metrics, &config.state).await?;
     place.make_directory()?;
     let parts = Parts {
@@ -61,7 +63,7 @@ pub async fn run(mut config: ServerConfig, args: ServerOptions) -> anyhow::Resul
         clock: SystemClock::start(),
         entropy: SystemEntropy::shared(),
         shell: Shell::Thread,
-        history: config.history,
+        log_retention: config.log_retention,
     };
     let tls = config.tls.as_ref().map(TlsConfig::open).transpose()?;
     let (signature_v2, balancer_patience) = (config.signature_v2, config.balancer_patience);
@@ -89,14 +91,14 @@ pub async fn run(mut config: ServerConfig, args: ServerOptions) -> anyhow::Resul
         if !again.after(&failed.cause) {
             return Err(failed.cause.into());
         }
-        console::notice(format_args!("{}; starting again with the drives that answer", failed.cause));
+        console::notice(format_args!("{}; restarting with the working drives", failed.cause));
         config.drives.extend(failed.taken_in);
-        found = crate::drives::discovery::look(&*parts.files, &config.drives, false)?;
+        found = discovery::look(&*parts.files, &config.drives, false)?;
         rooms = restart::patiently(|| Rooms::open_server(&parts, &found, &cluster)).await?;
     }
 }
 
-/// What a person should know of the drives that are not here.
+/// Warnings about missing drives, with their remedies.
 fn warnings(assembly: &Assembly, found: &Found) -> Vec<String> {
     let mut warnings: Vec<String> = found.without.iter().map(in_words).collect();
     if let Some(covered) = assembly.metadata().covered() {
@@ -104,7 +106,8 @@ fn warnings(assembly: &Assembly, found: &Found) -> Vec<String> {
         warnings.push(match assembly.metadata().status().log.left.iter().find(|left| left.is_full()) {
             Some(full) => format!("{full}; free some space there and start again"),
             None => format!(
-                "bring the drives back and start again; or, if they never come back, --without {names} goes on, and loses nothing"
+                "restore the drives and start again. If they are permanently lost, start with --without \
+                 {names}; no data is lost by that"
             ),
         });
     }
@@ -119,7 +122,7 @@ fn names(drives: &[DriveId]) -> String {
     drives.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// What a person can do about a start that too few drives are there for.
+/// Adds remedies to a startup error caused by missing drives.
 fn explain(error: anyhow::Error, found: &Found) -> anyhow::Error {
     let missing = error.chain().find_map(|cause| match cause.downcast_ref() {
         Some(OpLogError::Refused { refusal: Refusal::TooManyMissing { missing, .. }, .. }) => Some(missing),
@@ -128,8 +131,8 @@ fn explain(error: anyhow::Error, found: &Found) -> anyhow::Error {
     let mut advice: Vec<String> = found.without.iter().map(in_words).collect();
     if let Some(missing) = missing {
         advice.push(format!(
-            "bring the drives back; or, if they never come back, --without {} --accept-loss goes on with what the others \
-             hold: changes that only those drives hold are lost, and so are objects with too many of their chunks there",
+            "restore the drives. If they are permanently lost, start with --without {} --accept-loss; this \
+             discards the changes that only those drives hold, and the objects with too many chunks on them",
             names(missing)
         ));
     }

@@ -1,4 +1,4 @@
-//! A process that is a whole machine, from the moment that its roles run: serves until it is told to end, and ends in order.
+//! What `cairn server` and `cairn dev` share: binding addresses, the startup banner, serving and graceful shutdown.
 
 use std::io::IsTerminal;
 use std::net::SocketAddr;
@@ -18,28 +18,19 @@ use crate::metrics;
 use crate::runtime::Assembly;
 use crate::runtime::restart::{self, Ended, Failed};
 
-/// Why a process cannot take its place, beside what its parts say.
+/// An address or the state directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum PlaceError {
-    /// The address is taken, or not this machine's.
+    /// The address is in use or not local.
     #[error("cannot listen on {address}: {source}")]
-    Listen {
-        /// Which address.
-        address: SocketAddr,
-        /// Why not.
-        source: std::io::Error,
-    },
-    /// The directory cannot be made or written to.
+    Listen { address: SocketAddr, source: std::io::Error },
+    /// The state directory cannot be created or written.
     #[error("{path}: {source}")]
-    Directory {
-        /// Which directory.
-        path: PathBuf,
-        /// Why not.
-        source: std::io::Error,
-    },
+    Directory { path: PathBuf, source: std::io::Error },
 }
 
-/// What tells a process to end. Listened for from its first moment: whoever reads the greeting may ask it to end.
+/// SIGINT and SIGTERM. The handlers are installed first, so that a signal sent right after the banner still causes a
+/// graceful shutdown.
 #[derive(Debug)]
 pub struct Ending {
     interrupt: Signal,
@@ -47,12 +38,12 @@ pub struct Ending {
 }
 
 impl Ending {
-    /// Listens from now on.
+    /// Installs the handlers.
     pub fn listen() -> std::io::Result<Self> {
         Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
     }
 
-    /// Waits until somebody asks.
+    /// Waits for the next signal.
     pub async fn asked(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
@@ -61,21 +52,20 @@ impl Ending {
     }
 }
 
-/// Where a process serves and what it tells about itself.
+/// The sockets and the state directory of a server. They outlive in-process restarts.
 #[derive(Debug)]
 pub struct Place {
-    /// Takes connections. None once the process is about to end: who connects then is refused, and does not wait for nobody.
+    /// The S3 listener. `None` during shutdown, so that new connections are refused instead of queued.
     pub listener: Option<TcpListener>,
-    /// Its address.
     pub address: SocketAddr,
-    /// Where metrics are told, and under which address, if anywhere.
+    /// The metrics listener and its address, if enabled.
     pub metrics: Option<(TcpListener, SocketAddr)>,
-    /// The directory that the root key and the address are written to.
+    /// The state directory, which receives the root key and the address.
     pub state: PathBuf,
 }
 
 impl Place {
-    /// Takes an address for S3, and another one for metrics where they are to be told.
+    /// Binds the S3 address and, if it is set, the metrics address.
     pub async fn take(listen: SocketAddr, metrics: Option<SocketAddr>, state: &Path) -> Result<Self, PlaceError> {
         let (listener, address) = bind(listen).await?;
         let metrics = match metrics {
@@ -85,7 +75,7 @@ impl Place {
         Ok(Self { listener: Some(listener), address, metrics, state: state.to_owned() })
     }
 
-    /// Makes its directory, for its owner alone.
+    /// Creates the state directory with mode 0700.
     pub fn make_directory(&self) -> Result<(), PlaceError> {
         let made = key_files::create_directory(&self.state, 0o700);
         made.map_err(|source| PlaceError::Directory { path: self.state.clone(), source })
@@ -93,13 +83,13 @@ impl Place {
 }
 
 impl Drop for Place {
-    /// Not sooner: while the roles start again, commands find the address, and wait there as clients do.
+    /// Removes `nodes.json` only now, so that commands still find the address during an in-process restart.
     fn drop(&mut self) {
         let is_own = |nodes: Vec<RunningNode>| nodes.iter().any(|node| node.pid == std::process::id());
         if read_nodes(&self.state).is_ok_and(is_own)
             && let Err(error) = std::fs::rename(nodes_path(&self.state), spare_nodes_path(&self.state))
         {
-            tracing::warn!(%error, "nodes.json could not be removed");
+            tracing::warn!(%error, "cannot remove nodes.json");
         }
     }
 }
@@ -119,8 +109,8 @@ pub fn print_if_slow() -> AbortOnDropHandle<()> {
     }))
 }
 
-/// Serves until it is told to end, or fails in a way that only another start mends. `drives` says where they are. After a failure the
-/// place stays taken: who connects waits for the next start.
+/// Serves until a shutdown signal or a failure that requires a restart. `drives` describes the drives in the banner.
+/// After a failure the sockets stay open, and new connections wait for the restart.
 pub async fn serve(
     assembly: Assembly,
     place: &mut Place,
@@ -139,7 +129,7 @@ pub async fn serve(
         RunningNode { id: assembly.node().to_string(), pid: std::process::id(), s3: endpoint.clone(), certificate };
     unless_full(state, write_nodes(state, &[here]))
         .map_err(|source| PlaceError::Directory { path: nodes_path(state), source })?;
-    // Only now: whoever has had an answer may run a command next.
+    // Serve only after the address is recorded: a client that gets a response may run a command next.
     let serving = listener.as_ref().map(restart::another).transpose()?.map(|listener| assembly.serve(listener));
     let measured = metrics.as_ref().map(|(_, address)| *address);
     greet(&Greeting { state, endpoint: &endpoint, address, measured, drives }, &assembly, warnings);
@@ -152,7 +142,7 @@ pub async fn serve(
             failure = assembly.failed() => Some(failure),
             never = &mut telling => match never {},
         };
-        console::notice("letting running requests finish");
+        console::notice("waiting for running requests to finish");
         if failure.is_none() {
             *listener = None;
         }
@@ -163,7 +153,7 @@ pub async fn serve(
         (failure, cut)
     };
     if cut > 0 {
-        console::notice(format_args!("{cut} connections were cut: their requests took too long"));
+        console::notice(format_args!("closed {cut} connections whose requests did not finish in time"));
     }
     let taken_in = assembly.taken_in();
     match &failure {
@@ -174,7 +164,7 @@ pub async fn serve(
     Ok(failure.map_or(Ended::Asked, |cause| Ended::Failed(Failed { cause, taken_in })))
 }
 
-/// Where things are that a person is told of.
+/// The locations shown in the startup banner.
 struct Greeting<'a> {
     state: &'a Path,
     endpoint: &'a str,
@@ -204,7 +194,7 @@ fn greet(greeting: &Greeting<'_>, assembly: &Assembly, warnings: &[String]) {
     }
     if !address.ip().is_loopback() && assembly.gateway().tls().is_none() {
         console::print(format_args!(
-            "  WARNING      {address} is not loopback and there is no TLS: whoever shares the network can read along"
+            "  WARNING      {address} is not loopback and there is no TLS: traffic can be read on the network"
         ));
     }
     console::print("");
@@ -213,7 +203,7 @@ fn greet(greeting: &Greeting<'_>, assembly: &Assembly, warnings: &[String]) {
     console::print(format_args!("aws --endpoint-url {endpoint} --region us-east-1 s3 cp README.md s3://stones/"));
     console::print("");
     console::print(format_args!(
-        "Ctrl-C stops it. `cairn status --dir {}` says whether the data is safe.",
+        "Press Ctrl-C to stop. Run `cairn status --dir {}` to check redundancy.",
         state.display()
     ));
 }

@@ -8,9 +8,9 @@ use cairn_gateway::SecretSealer;
 use cairn_metadata::MetadataNode;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::admin::Outlook;
 use crate::console;
 use crate::drives::local::OwnDrives;
+use crate::peers::view::Outlook;
 
 /// How often the phase is checked for a message.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,7 +47,6 @@ pub struct Opened {
     pub own: Arc<OwnDrives>,
     /// Decrypts the secrets of access keys.
     pub sealer: SecretSealer,
-    /// Time.
     pub clock: Arc<dyn Clock>,
 }
 

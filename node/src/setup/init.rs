@@ -31,7 +31,7 @@ pub fn run(options: &SetupOptions, drives: &[PathBuf]) -> Result<NodeSetup, Setu
         clock: SystemClock::start(),
         entropy: SystemEntropy::shared(),
         shell: Shell::Thread,
-        history: History::default(),
+        log_retention: History::default(),
     };
     let node_dir = NodeDir::new(&options.dir)?;
     let drives = setup::absolute_paths(drives)?;

@@ -1,4 +1,5 @@
-//! What lies where below the directory of a cluster of processes, made on the first start and found again on later ones.
+//! The files and ports of a multi-process development cluster. They are created at the first start and reused
+//! afterwards.
 
 use std::fs::{File, TryLockError};
 use std::net::{IpAddr, SocketAddr};
@@ -17,102 +18,83 @@ use cairn_node::config::log_retention::History;
 use cairn_node::config::master_keys::{self, KeyFileError};
 use cairn_node::config::node::{NodeConfig, Patience, Role};
 
-/// What a person has said that stands in each node's file: whether signatures of version 2 are accepted, how much of the log is
-/// kept.
+/// The flags that are copied to each node's file: whether SigV2 is accepted, and the log retention.
 type Said = (bool, History);
 
-/// How long is waited in a cluster on one machine, where everything should be seen to happen.
+/// Short timeouts, so that failure handling can be observed within seconds.
 const PATIENCE: Patience = Patience {
     grace_seconds: 10,
     session_seconds: 10,
-    reshape_exposed_seconds: 10,
-    reshape_rest_seconds: 10,
-    balancer_seconds: 5,
+    reencode_degraded_seconds: 10,
+    reencode_all_seconds: 10,
+    shutdown_delay_seconds: 5,
 };
 
-/// Why there is no cluster of processes on a directory. Nothing was changed.
+/// The directory cannot be used for a multi-process cluster. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum LayoutError {
-    /// It serves one process.
-    #[error("{0} was made for one process: leave --processes away, or choose another --dir")]
+    /// It belongs to a single-process server.
+    #[error("{0} was created for one process: omit --processes, or choose another --dir")]
     OneProcess(PathBuf),
-    /// The flag asks for another number of nodes than there are.
-    #[error("{dir} was made for {made} processes; --processes {asked} cannot change that")]
-    OtherNumber {
-        /// The directory.
-        dir: PathBuf,
-        /// How many there are.
-        made: u16,
-        /// How many were asked for.
-        asked: u16,
-    },
-    /// So many addresses beside each other are not free.
+    /// `--processes` differs from the existing number of nodes.
+    #[error("{dir} was created for {made} processes; --processes {asked} cannot change that")]
+    OtherNumber { dir: PathBuf, made: u16, asked: u16 },
+    /// A required port is not available.
     #[error("cannot serve S3 on {address}: {source}")]
-    Port {
-        /// Which address.
-        address: SocketAddr,
-        /// Why not.
-        source: std::io::Error,
-    },
-    /// Another process runs the nodes of this directory.
-    #[error("{0} is run by another `cairn dev`: end that first")]
+    Port { address: SocketAddr, source: std::io::Error },
+    /// Another process is using the directory.
+    #[error("{0} is in use by another `cairn dev`: stop that first")]
     Running(PathBuf),
     /// A file cannot be read or written.
     #[error("{path}: {source}")]
-    File {
-        /// Which file.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// The cluster's file cannot be used.
+    File { path: PathBuf, source: std::io::Error },
+    /// The cluster file cannot be used.
     #[error(transparent)]
     Cluster(#[from] ClusterFileError),
     /// A drive has an unsupported format.
     #[error(transparent)]
     Drive(#[from] DirError),
-    /// A node's file cannot be used.
+    /// A node's configuration file cannot be used.
     #[error(transparent)]
     Config(#[from] FileError),
     /// The root key cannot be used.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
-    /// The master keys cannot be made.
+    /// The master key file cannot be created.
     #[error(transparent)]
     MasterKeys(#[from] KeyFileError),
 }
 
-/// One node's place.
+/// The configuration file and the address of one node.
 #[derive(Debug, Clone)]
 pub struct NodePlace {
-    /// Counted from 1.
+    /// Starts at 1.
     pub number: u16,
-    /// Its file.
+    /// The path of `node.toml`.
     pub config: PathBuf,
-    /// Where it serves S3.
+    /// The S3 address.
     pub s3: SocketAddr,
 }
 
 impl NodePlace {
-    /// What a person types to start it.
+    /// The command that starts this node.
     pub fn command(&self) -> String {
         let program = std::env::current_exe().map_or_else(|_| "cairn".to_owned(), |path| path.display().to_string());
         format!("{program} node --config {}", self.config.display())
     }
 }
 
-/// All of it.
+/// A prepared directory, with its ports and its lock.
 #[derive(Debug)]
 pub struct Layout {
     nodes: Vec<NodePlace>,
     credentials: Credentials,
     formed: bool,
     _ports: [Vec<Port>; 2],
-    /// Held until the last node has ended: two processes would each end the other's nodes.
+    /// Held until the last node has exited. Two supervisors would stop each other's nodes.
     _lock: File,
 }
 
-/// The directory of a node.
 fn node_dir(dir: &Path, number: u16) -> PathBuf {
     dir.join(format!("node-{number}"))
 }
@@ -121,14 +103,14 @@ fn cluster_path(dir: &Path) -> PathBuf {
     dir.join("cluster.json")
 }
 
-/// How many processes a directory was made for; none where it was not made for several.
+/// The number of nodes in an existing multi-process directory.
 pub fn formed_with(dir: &Path) -> Option<u16> {
     let exists = |number: &u16| node_dir(dir, *number).join("node.toml").exists() || drive_dir(dir, *number).exists();
     let made = (1..=u16::MAX).take_while(exists).count();
     u16::try_from(made).ok().filter(|&made| made > 0)
 }
 
-/// Takes the directory for this process until the file is closed.
+/// Locks the directory until the returned file is closed.
 fn lock(dir: &Path) -> Result<File, LayoutError> {
     let path = dir.join(".lock");
     let failed = |source| LayoutError::File { path: path.clone(), source };
@@ -141,7 +123,7 @@ fn lock(dir: &Path) -> Result<File, LayoutError> {
 }
 
 impl Layout {
-    /// Makes what is missing, and gives each node addresses that are free now.
+    /// Creates any missing files, and assigns free addresses to the nodes.
     pub fn settle(dir: &Path, asked: u16, listen: SocketAddr, said: Said) -> Result<Self, LayoutError> {
         let dir = std::path::absolute(dir).map_err(|source| LayoutError::File { path: dir.to_owned(), source })?;
         let dir = &*dir;
@@ -168,7 +150,7 @@ impl Layout {
         if !identities.is_empty() || !cluster_path(dir).exists() {
             key_files::load_or_create_cluster_file(dir, identities, &SystemEntropy)?;
         }
-        // Before anything is formed with it: a key that was only in the log and in no file would lock its owner out.
+        // Save the key before the bootstrap: a key that exists only in the log would lock the user out.
         let credentials = match (demanded, Credentials::read(dir)?) {
             (Some(demanded), _) => demanded,
             (None, Some(known)) => known,
@@ -186,7 +168,7 @@ impl Layout {
             write_config(&place, &inside, said)?;
             nodes.push(place);
         }
-        // A node that has a part in the log is part of a cluster that exists.
+        // If any node has a member record, the cluster exists.
         let formed = (1..=asked).any(|number| drive_dir(dir, number).join("member.json").exists());
         Ok(Self { nodes, credentials, formed, _ports: [s3, inside], _lock: lock })
     }
@@ -196,17 +178,15 @@ impl Layout {
         &self.nodes
     }
 
-    /// One of them.
     pub fn node(&self, number: u16) -> &NodePlace {
         &self.nodes[usize::from(number) - 1]
     }
 
-    /// The root key.
     pub fn credentials(&self) -> &Credentials {
         &self.credentials
     }
 
-    /// Whether this node forms the cluster.
+    /// Whether this node bootstraps the cluster.
     pub fn forms(&self, place: &NodePlace) -> bool {
         !self.formed && place.number == 1
     }
@@ -221,16 +201,16 @@ fn make_directory(dir: &Path) -> Result<(), LayoutError> {
     made.map_err(|source| LayoutError::File { path: dir.to_owned(), source })
 }
 
-/// Where the others reach a node: where they did before, as far as that is still free.
+/// The peer address of a node: the previous one if it is still free.
 fn inside_port(dir: &Path, number: u16, ip: IpAddr) -> Result<Port, LayoutError> {
     let path = node_dir(dir, number).join("node.toml");
     let before = if path.exists() { Some(NodeConfig::read(&path)?.listen) } else { None };
     Port::again(before, ip)
 }
 
-fn write_config(place: &NodePlace, inside: &[Port], (signature_v2, history): Said) -> Result<(), LayoutError> {
+fn write_config(place: &NodePlace, inside: &[Port], (signature_v2, log_retention): Said) -> Result<(), LayoutError> {
     let config = NodeConfig {
-        history,
+        log_retention,
         cluster: PathBuf::from("../cluster.json"),
         drives: vec![PathBuf::from(format!("drive-{}", place.number))],
         listen: inside[usize::from(place.number) - 1].address,
@@ -242,11 +222,11 @@ fn write_config(place: &NodePlace, inside: &[Port], (signature_v2, history): Sai
         zone: String::new(),
         roles: Role::ALL.into(),
         signature_v2,
-        overlay: None,
+        memtable_dir: None,
         index_cache_mib: None,
         master_keys: Some(PathBuf::from("../master.keys")),
-        told_in: Some(PathBuf::from("..")),
-        patience: PATIENCE,
+        state: Some(PathBuf::from("..")),
+        timeouts: PATIENCE,
     };
     let failed = |source| LayoutError::File { path: place.config.clone(), source };
     let text = config.to_text().map_err(|error| failed(std::io::Error::other(error)))?;
@@ -262,7 +242,7 @@ mod tests {
     const ANY: &str = "127.0.0.1:0";
 
     #[test]
-    fn a_layout_is_made_once_and_found_again() {
+    fn layout_is_created_once_and_reused() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(formed_with(dir.path()), None);
         let made = Layout::settle(dir.path(), 3, ANY.parse().unwrap(), (true, History::default())).unwrap();
@@ -284,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn another_number_and_a_directory_of_one_process_are_refused() {
+    fn locked_or_mismatched_directory_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let held = Layout::settle(dir.path(), 3, ANY.parse().unwrap(), (true, History::default())).unwrap();
         let again = Layout::settle(dir.path(), 3, ANY.parse().unwrap(), (true, History::default()));

@@ -1,7 +1,8 @@
-//! Ports for the nodes of a cluster on one machine, chosen here and listened on by other processes.
+//! Chooses the ports on which the node processes will listen.
 //!
-//! A port is free until its node has started, and again while that node is killed. So it is also *claimed*, by a name that the kernel
-//! forgets with this process: neither this cluster nor another one chooses it a second time.
+//! A port is unbound until its node starts, and again while that node is down. Each port is therefore claimed with an
+//! abstract Unix socket, which the kernel releases when this process exits, so that no development cluster chooses it
+//! twice.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -12,34 +13,32 @@ use cairn_core::entropy::SystemEntropy;
 
 use crate::dev::processes::layout::LayoutError;
 
-/// Where ports are taken from that nobody has asked for. Not those that the system gives away by itself: while a node is away,
-/// somebody's outgoing connection may take one of these, and the node could not come back.
+/// The range for random ports. It excludes the ephemeral range, where an outgoing connection could take the port of a
+/// node that is down.
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
 
-/// How often other ports are tried where a person asked for any.
+/// How many random ports are tried.
 const ATTEMPTS: usize = 64;
 
-/// An address that was free, and is claimed until this is dropped.
+/// A free address, claimed until this is dropped.
 #[derive(Debug)]
 pub struct Port {
-    /// Which.
     pub address: SocketAddr,
     _claim: UnixDatagram,
 }
 
 impl Port {
-    /// This one.
     fn claim(address: SocketAddr) -> Result<Self, LayoutError> {
         let claimed = || -> io::Result<Self> {
             let claim = UnixDatagram::bind_addr(&net::SocketAddr::from_abstract_name(format!("cairn-dev {address}"))?)?;
-            // Behind the claim: to try a port takes it for a moment.
+            // Claim first, because this test binds the port briefly.
             TcpListener::bind(address)?;
             Ok(Self { address, _claim: claim })
         };
         claimed().map_err(|source| LayoutError::Port { address, source })
     }
 
-    /// So many beside each other, from this one on; where port 0 asks for any, from any.
+    /// Claims `count` consecutive ports starting at `first`, or at a random port if that is 0.
     pub fn consecutive(first: SocketAddr, count: u16) -> Result<Vec<Self>, LayoutError> {
         let from = |port: u16| {
             (0..count).map(|number| Self::claim(SocketAddr::new(first.ip(), port.saturating_add(number)))).collect()
@@ -47,7 +46,7 @@ impl Port {
         if first.port() == 0 { at_random(from) } else { from(first.port()) }
     }
 
-    /// The one from before where that can be had, or else any.
+    /// Claims the previous address if it is free, and otherwise a random port.
     pub fn again(before: Option<SocketAddr>, ip: IpAddr) -> Result<Self, LayoutError> {
         match before.filter(|before| before.ip() == ip).map(Self::claim) {
             Some(Ok(kept)) => Ok(kept),
@@ -56,7 +55,7 @@ impl Port {
     }
 }
 
-/// Tries ports until one will do.
+/// Tries random ports until `claim` succeeds.
 fn at_random<T>(take: impl Fn(u16) -> Result<T, LayoutError>) -> Result<T, LayoutError> {
     let entropy = SystemEntropy::shared();
     let mut attempts = 1;
@@ -76,7 +75,7 @@ mod tests {
     const ANY: &str = "127.0.0.1:0";
 
     #[test]
-    fn a_taken_port_among_those_asked_for_is_named() {
+    fn error_names_the_port_in_use() {
         let taken = TcpListener::bind(ANY).unwrap();
         let address = taken.local_addr().unwrap();
         let refused = Port::consecutive(address, 1);
@@ -84,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_on_which_nobody_listens_yet_is_not_chosen_twice() {
+    fn claimed_port_is_not_chosen_twice() {
         let chosen = Port::consecutive(ANY.parse().unwrap(), 6).unwrap();
         let address = chosen[5].address;
         assert_ne!(Port::again(Some(address), address.ip()).unwrap().address, address);

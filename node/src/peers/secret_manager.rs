@@ -1,5 +1,7 @@
-//! Which secrets this node accepts from others, and how it is told of another one. What it says it will do it has written down before
-//! (`src/node/cluster_file.rs`): a node that is killed in between comes back as one that others still know.
+//! Holds this node's peer secrets and serves the RPC that rotates them.
+//!
+//! A change is written to the cluster file before it is acknowledged, so a node that crashes during a rotation restarts
+//! with a secret that its peers accept.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,45 +18,45 @@ use crate::config::cluster_secret::ClusterSecret;
 use crate::config::peer_secrets::{Fingerprint, Passes};
 use crate::peers::rpc::PASS;
 
-/// How long a node is given. It writes a small file.
+/// Long enough to write and sync a small file.
 const PATIENCE: std::time::Duration = std::time::Duration::from_secs(10);
 
-/// Under which name a secret travels sealed.
+/// The associated data of an encrypted secret. Part of the wire format.
 const SEALED_AS: &str = "the next secret between nodes";
 
-/// What a node is asked.
+/// A request about a node's peer secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Ask {
-    /// What it accepts.
+    /// Change nothing.
     #[n(0)]
     Look,
-    /// To accept one more: sealed with the one before.
+    /// Also accept this secret, which is encrypted with the previous one.
     #[n(1)]
     Take(#[n(0)] ByteVec),
-    /// To accept this one alone.
+    /// Retire every secret but this one.
     #[n(2)]
     Keep(#[n(0)] Fingerprint),
 }
 
-/// What it accepts then.
+/// A node's secrets after a request.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Accepts {
-    /// The newest first.
+    /// The accepted secrets, newest first.
     #[n(0)]
     pub secrets: Vec<Fingerprint>,
-    /// Where there are two, the newest, sealed with the other.
+    /// During a rotation, the newest secret encrypted with the previous one.
     #[n(1)]
     pub newest: Option<ByteVec>,
-    /// Why it did not do what it was asked.
+    /// The reason if the request failed.
     #[n(2)]
     pub problem: Option<String>,
 }
 
-/// Keeps the secrets of this process.
+/// The peer secrets of this process.
 #[derive(Debug)]
 pub struct Doorkeeper {
     cluster: ClusterId,
-    /// Where they are written down. Nowhere in a simulation.
+    /// The cluster file. `None` in a simulation.
     file: Option<PathBuf>,
     passes: Mutex<Passes>,
     keys: Arc<Keyring>,
@@ -62,33 +64,32 @@ pub struct Doorkeeper {
 }
 
 impl Doorkeeper {
-    /// With what stands in the cluster's file.
     pub fn new(cluster: &ClusterFile, file: Option<PathBuf>, entropy: Arc<dyn Entropy>) -> Arc<Self> {
         let keys = Keyring::new(cluster.passes.keys(cluster.cluster));
         Arc::new(Self { cluster: cluster.cluster, file, passes: Mutex::new(cluster.passes.clone()), keys, entropy })
     }
 
-    /// What connections are opened with.
+    /// The keyring for connection handshakes.
     pub fn keys(&self) -> Arc<Keyring> {
         self.keys.clone()
     }
 
-    /// What is accepted now.
+    /// The current state.
     pub fn accepts(&self) -> Accepts {
         let passes = self.passes.lock().unwrap_or_else(PoisonError::into_inner);
         let newest = passes.before().map(|before| {
             let text = zeroize::Zeroizing::new(hex::encode(passes.newest().expose()));
             let sealed = SecretSealer::new(before.expose()).seal(SEALED_AS, &text, &*self.entropy);
-            ByteVec::from(sealed.expect("64 letters are no long secret"))
+            ByteVec::from(sealed.expect("64 characters are within the size limit"))
         });
         Accepts { secrets: passes.fingerprints(), newest, problem: None }
     }
 
-    /// Changes what is accepted: in the file, and then here.
+    /// Applies a change to the file, and then in memory.
     fn change(&self, act: impl FnOnce(&mut Passes)) -> Result<(), ClusterFileError> {
         let mut passes = self.passes.lock().unwrap_or_else(PoisonError::into_inner);
         match &self.file {
-            // Several nodes of one machine may share the file, and another one may have been told before.
+            // Several nodes on one machine may share the file, and another one may have changed it already.
             Some(file) => *passes = ClusterFile::update(file, |file| act(&mut file.passes))?.passes,
             None => act(&mut passes),
         }
@@ -96,8 +97,8 @@ impl Doorkeeper {
         Ok(())
     }
 
-    /// Draws another secret in the place of this one. Not if there are two already, or another one is accepted by now: then somebody else's
-    /// change has come further than whoever asks for this has seen, and some nodes may not have come to its end.
+    /// Starts a rotation by generating a new secret, if `after` is the only accepted one. Otherwise another rotation
+    /// has progressed further than the caller saw, and some nodes may not have finished it.
     pub fn begin(&self, after: Fingerprint) -> Result<(), ClusterFileError> {
         let next = ClusterSecret::draw(&*self.entropy);
         self.change(|passes| {
@@ -107,20 +108,20 @@ impl Doorkeeper {
         })
     }
 
-    /// Does what is asked. Files are written: not on a thread that others wait for.
+    /// Executes a request. Blocks on file I/O.
     pub fn act(&self, ask: Ask) -> Accepts {
         let problem = match ask {
             Ask::Look => None,
             Ask::Take(sealed) => match self.open(&sealed) {
                 Some(next) => self.change(|passes| passes.take(next)).err().map(|error| error.to_string()),
-                None => Some("the secret is not sealed with one that this node accepts".to_owned()),
+                None => Some("the new secret is not encrypted with a secret that this node accepts".to_owned()),
             },
             Ask::Keep(only) => {
                 let mut known = false;
                 let changed = self.change(|passes| known = passes.keep(only, self.cluster));
                 match changed {
                     Err(error) => Some(error.to_string()),
-                    Ok(()) if !known => Some("it does not know the secret that is to stay".to_owned()),
+                    Ok(()) if !known => Some("this node does not have the secret to keep".to_owned()),
                     Ok(()) => None,
                 }
             }
@@ -137,18 +138,18 @@ impl Doorkeeper {
         Some(ClusterSecret::from_bytes(bytes))
     }
 
-    /// Answers another node.
+    /// Serves a request from another node.
     pub async fn answer(self: &Arc<Self>, question: &[u8]) -> Result<Reply, Failure> {
         let ask = minicbor::decode(question).map_err(|_| Declined::NotUnderstood)?;
         let this = self.clone();
         let accepts = tokio::task::spawn_blocking(move || this.act(ask)).await.map_err(|_| Declined::NotReady)?;
-        Ok(Reply::head(minicbor::to_vec(&accepts).expect("encoding into memory does not fail")))
+        Ok(Reply::head(minicbor::to_vec(&accepts).expect("encoding to memory cannot fail")))
     }
 }
 
-/// Asks another node.
+/// Sends a request to another node.
 pub async fn ask(pool: &Pool, node: NodeId, ask: &Ask) -> Result<Accepts, CallError> {
-    let head = minicbor::to_vec(ask).expect("encoding into memory does not fail");
+    let head = minicbor::to_vec(ask).expect("encoding to memory cannot fail");
     let answer = pool.call(node, Class::Control, Call::new(ServiceId::CONTROL, PASS, head), PATIENCE).await?;
     minicbor::decode(&answer.head).map_err(|_| CallError::Declined(node.into(), Declined::NotUnderstood))
 }
@@ -165,26 +166,26 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_handed_on_under_the_one_before() {
+    fn new_secret_is_distributed_encrypted_with_the_previous_one() {
         let (one, two, stranger) = (keeper(1), keeper(2), keeper(3));
         let first = one.accepts();
-        assert_eq!(first.newest, None, "there is nothing to hand on");
+        assert_eq!(first.newest, None, "no rotation is in progress");
         one.begin(first.secrets[0]).unwrap();
         let begun = one.accepts();
         one.begin(first.secrets[0]).unwrap();
-        assert_eq!(one.accepts().secrets, begun.secrets, "a change that is under way goes on");
+        assert_eq!(one.accepts().secrets, begun.secrets, "a rotation in progress is not restarted");
         let sealed = begun.newest.unwrap();
         assert_eq!(two.act(Ask::Take(sealed.clone())).secrets, begun.secrets);
-        // Both keep it alone, and then what was sealed with the old one says nothing any more.
+        // Once both have retired the old secret, nothing encrypted with it is accepted.
         for keeper in [&one, &two] {
             let kept = keeper.act(Ask::Keep(begun.secrets[0]));
             assert_eq!((kept.secrets, kept.problem), (vec![begun.secrets[0]], None));
         }
         one.begin(first.secrets[0]).unwrap();
-        assert_eq!(one.accepts().secrets, [begun.secrets[0]], "who has seen the old one is late");
+        assert_eq!(one.accepts().secrets, [begun.secrets[0]], "a stale caller starts no rotation");
         stranger.begin(first.secrets[0]).unwrap();
         let late = two.act(Ask::Take(stranger.accepts().newest.unwrap()));
         assert!(late.problem.is_some() && late.secrets == [begun.secrets[0]]);
-        assert!(one.act(Ask::Keep(begun.secrets[1])).problem.is_some(), "an old one is not taken back");
+        assert!(one.act(Ask::Keep(begun.secrets[1])).problem.is_some(), "a retired secret is not accepted again");
     }
 }

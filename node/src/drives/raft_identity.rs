@@ -1,19 +1,26 @@
-//! Under which id a node takes part in the log, as its drives remember it. An id is noted on every drive that answers before anything
-//! is promised under it, and never used again once its log is lost.
+//! The node's Raft member id, persisted on its drives.
+//!
+//! An id is written to every working drive before the node votes or acknowledges an entry under it. It is never used
+//! again after its log is lost.
 
 use cairn_storage_node::enlistment::Progress;
 use cairn_storage_node::{DirError, DriveDir, Enlistment, Membership};
 
-use crate::runtime::storage::{FIRST_VOTER, Rooms};
+use crate::drives::locked::Rooms;
 
-/// A node's part, kept on its drives.
+/// The member id of the first voter. An id is the log index at which the member joined, and the first voter exists
+/// before the first entry.
+pub const FIRST_VOTER: u64 = 1;
+
+/// The member record of this node.
 #[derive(Debug)]
 pub struct Part {
     enlistment: Enlistment,
 }
 
 impl Part {
-    /// What the drives say, one start later. The drive that was told last knows best: one that was away says what was.
+    /// Loads the record and increments its generation. The highest generation wins, because a drive that was missing
+    /// holds an older record.
     pub fn begin(rooms: &Rooms) -> anyhow::Result<Self> {
         let mut newest = Enlistment::default();
         on_most(rooms, |dir| {
@@ -29,34 +36,34 @@ impl Part {
         Ok(part)
     }
 
-    /// Which start of the node this is.
+    /// The number of times that this node has started.
     pub fn generation(&self) -> u64 {
         self.enlistment.generation
     }
 
-    /// All of it, as its drives have it.
+    /// The complete record, as stored on the drives.
     pub fn enlistment(&self) -> Enlistment {
         self.enlistment
     }
 
-    /// Its id, and how far it has come under it.
+    /// The member id and the progress of joining.
     pub fn membership(&self) -> Option<Membership> {
         self.enlistment.membership
     }
 
-    /// It forms a cluster.
+    /// Becomes the first voter of a new cluster.
     pub fn found(&mut self, rooms: &Rooms) -> anyhow::Result<Membership> {
         self.become_member(rooms, Membership { member: FIRST_VOTER, progress: Progress::Founding })
     }
 
-    /// It was given an id. What it knew under another one counts for nobody, and goes first: a log that does not go with
-    /// the id must never be taken for its own.
+    /// Adopts a newly assigned id. The old log is deleted first, so that it can never be mistaken for the log of the
+    /// new id.
     pub fn join(&mut self, rooms: &Rooms, member: u64) -> anyhow::Result<Membership> {
         on_most(rooms, DriveDir::forget_log)?;
         self.become_member(rooms, Membership { member, progress: Progress::Joining })
     }
 
-    /// It follows the log: from here on an empty log is a lost one.
+    /// Records that the node has caught up. From now on an empty log means that it was lost.
     pub fn arrived(&mut self, rooms: &Rooms) -> anyhow::Result<()> {
         if let Some(membership) = self.enlistment.membership.filter(|part| part.progress != Progress::Member) {
             self.become_member(rooms, Membership { progress: Progress::Member, ..membership })?;
@@ -75,15 +82,17 @@ impl Part {
     }
 }
 
-/// Does it on every drive that answers. One that fails keeps the node from nothing: what it goes on saying is an older start's, its
-/// log is another member's, and where it is all that is left one day, its log has to cover what was promised under that id.
+/// Applies `act` to every drive, tolerating I/O errors as long as one drive succeeds.
+///
+/// A drive that misses an update is harmless. Its record has an older generation and its log belongs to the older id.
+/// If it is ever the only drive left, its log must still cover everything acknowledged under that id.
 fn on_most(rooms: &Rooms, mut act: impl FnMut(&DriveDir) -> Result<(), DirError>) -> anyhow::Result<()> {
     let (mut done, mut failed) = (false, None);
     for dir in rooms.dirs() {
         match act(dir) {
             Ok(()) => done = true,
             Err(error @ DirError::Io { .. }) => {
-                tracing::warn!(%error, "a drive does not take part in what its node notes");
+                tracing::warn!(%error, "cannot update the member record on a drive");
                 failed = Some(error);
             }
             Err(error) => return Err(error.into()),

@@ -1,0 +1,45 @@
+//! The TLS certificates of this process and their expiry times.
+
+use std::sync::Arc;
+
+use cairn_admin_api::api::certificate::CertificateExpiry;
+use cairn_cluster::Pool;
+use cairn_core::WallTime;
+use cairn_gateway::tls::Tls;
+use minicbor::{Decode, Encode};
+
+/// The sources of this process's current certificates.
+#[derive(Debug, Clone, Default)]
+pub struct Certificates {
+    /// The certificate for S3 clients.
+    pub s3: Option<Arc<Tls>>,
+    /// The connection pool, which holds the certificate for other nodes.
+    pub nodes: Option<Arc<Pool>>,
+}
+
+/// Expiry times in milliseconds since the Unix epoch. `None` where TLS is off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode)]
+pub struct Ends {
+    /// The certificate for S3 clients.
+    #[n(0)]
+    pub s3_ms: Option<u64>,
+    /// The certificate for other nodes.
+    #[n(1)]
+    pub nodes_ms: Option<u64>,
+}
+
+impl Certificates {
+    /// The current expiry times. Certificates can be replaced while the process runs.
+    pub fn ends(&self) -> Ends {
+        Ends {
+            s3_ms: self.s3.as_ref().and_then(|tls| tls.valid_until()).map(WallTime::as_millis),
+            nodes_ms: self.nodes.as_ref().and_then(|pool| pool.valid_until()).map(WallTime::as_millis),
+        }
+    }
+}
+
+impl From<Ends> for CertificateExpiry {
+    fn from(ends: Ends) -> Self {
+        Self { s3_ms: ends.s3_ms, nodes_ms: ends.nodes_ms }
+    }
+}

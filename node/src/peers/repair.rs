@@ -1,0 +1,132 @@
+//! RPCs between the repair coordinator and the other nodes.
+//!
+//! The coordinator polls every node for its client latency, so that repair yields to the clients of the whole cluster. Nodes
+//! report the damaged chunks that they find to the coordinator.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_cluster::service::{Declined, Failure, Reply, Request};
+use cairn_cluster::{Call, Class, Members, Pool, Service, ServiceId, Standing};
+use cairn_core::latency::Waits;
+use cairn_core::{LogIndex, NodeId, StripeId, WriteId, follow};
+use cairn_repair::damage::{Damage, Found, Position};
+use cairn_repair::{Elsewhere, Leadership, Meter, Pace};
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, join_all};
+
+use crate::peers::rpc::{DAMAGED, INTRODUCE, WAITS};
+use crate::peers::view::Outlook;
+
+/// Latency is sampled every second, so a later response would be stale.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A damaged chunk on the wire: its stripe and position, its write, and the log index at which it was referenced.
+type DamagedChunk = (StripeId, u8, WriteId, LogIndex);
+
+/// The server side.
+#[derive(Debug)]
+pub struct RepairService {
+    /// Reports whether this node is the repair coordinator.
+    pub meter: Meter,
+    /// Measures the latency of this node's clients.
+    pub pace: Arc<Pace>,
+    /// Receives reported damage.
+    pub damage: Arc<Damage>,
+}
+
+impl RepairService {
+    /// Records damage that the sender has confirmed by reading the device. Only the coordinator accepts a report.
+    fn record_damage(&self, request: &[u8]) -> Result<Reply, Failure> {
+        let damaged: Vec<DamagedChunk> = minicbor::decode(request).map_err(|_| Declined::NotUnderstood)?;
+        if self.meter.leadership() != Leadership::Leading {
+            return Err(Declined::NotReady.into());
+        }
+        for (stripe, position, write, index) in damaged {
+            if !self.damage.note((stripe, position), Found { write, index }) {
+                return Err(Declined::Busy.into());
+            }
+        }
+        Ok(Reply::head(Bytes::new()))
+    }
+}
+
+impl Service for RepairService {
+    fn answer(&self, request: Request) -> BoxFuture<'_, Result<Reply, Failure>> {
+        let response = match request.method {
+            WAITS => Ok(Reply::head(minicbor::to_vec(self.pace.waits()).expect("encoding to memory cannot fail"))),
+            DAMAGED => self.record_damage(&request.head),
+            _ => Err(Declined::NoMethod.into()),
+        };
+        std::future::ready(response).boxed()
+    }
+}
+
+/// The client side.
+#[derive(Debug)]
+pub struct OtherNodes {
+    local: NodeId,
+    members: follow::Receiver<Arc<Members>>,
+    pool: Arc<Pool>,
+}
+
+impl OtherNodes {
+    /// Creates a client for the nodes in `view`.
+    pub fn new(view: &Outlook) -> Arc<Self> {
+        Arc::new(Self { local: view.me.node, members: view.members.clone(), pool: view.pool.clone() })
+    }
+
+    async fn poll_latency(&self, node: NodeId) -> Option<Waits> {
+        let call = Call::new(ServiceId::CONTROL, WAITS, Bytes::new());
+        match self.pool.call(node, Class::Control, call, POLL_TIMEOUT).await {
+            Ok(response) => minicbor::decode(&response.head).ok(),
+            // The clients of an unresponsive node are slow for reasons other than repair.
+            Err(error) => {
+                tracing::debug!(%node, %error, "cannot poll a peer for its client latency");
+                None
+            }
+        }
+    }
+
+    /// Returns whether `node` has recorded the damage. If not, the caller retries.
+    async fn report_damage(&self, node: NodeId, damaged: &[(Position, Found)]) -> bool {
+        let chunks = damaged.iter().map(|&((stripe, position), found)| (stripe, position, found.write, found.index));
+        let request = minicbor::to_vec(chunks.collect::<Vec<DamagedChunk>>()).expect("encoding to memory cannot fail");
+        let call = Call::new(ServiceId::CONTROL, DAMAGED, request);
+        match self.pool.call(node, Class::Control, call, REPORT_TIMEOUT).await {
+            Ok(_) => true,
+            Err(error) => {
+                let chunks = damaged.len();
+                tracing::warn!(%node, %error, chunks, "cannot report damaged chunks to the repair coordinator; will retry");
+                false
+            }
+        }
+    }
+}
+
+impl Elsewhere for OtherNodes {
+    fn waits(&self) -> BoxFuture<'_, Waits> {
+        async {
+            let members = self.members.borrow().clone();
+            let peers = members.0.values().filter(|peer| peer.standing == Standing::Alive && peer.node != self.local);
+            let responses = join_all(peers.map(|peer| self.poll_latency(peer.node))).await;
+            let mut total = Waits::default();
+            responses.iter().flatten().for_each(|latency| total.add(latency));
+            total
+        }
+        .boxed()
+    }
+
+    fn tell<'a>(&'a self, leader: NodeId, damaged: &'a [(Position, Found)]) -> BoxFuture<'a, bool> {
+        // A local coordinator shares the damage set and needs no report.
+        async move { leader == self.local || self.report_damage(leader, damaged).await }.boxed()
+    }
+
+    fn reaches(&self, node: NodeId) -> BoxFuture<'_, bool> {
+        let call = Call::new(ServiceId::CONTROL, INTRODUCE, Bytes::new());
+        async move { self.pool.call(node, Class::Control, call, POLL_TIMEOUT).await.is_ok() }.boxed()
+    }
+}
