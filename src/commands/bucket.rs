@@ -6,13 +6,15 @@ use anyhow::Context as _;
 use cairn_admin_api::api::bucket::{
     Bucket, BucketLimitRequest, ListBucketsRequest, SetBucketLimitRequest, SetQuotaRequest,
 };
+use cairn_admin_api::api::timestamp;
 use cairn_admin_api::endpoints;
+use cairn_core::WallTime;
 use cairn_loadgen::quantity::parse_size;
 use cairn_node::format::bytes;
 use clap::{Args, Subcommand};
 
 use crate::connection::ConnectionArgs;
-use crate::output::{self, Table, duration};
+use crate::output::{self, Table};
 
 #[derive(Debug, Subcommand)]
 pub enum BucketCommand {
@@ -154,7 +156,7 @@ fn render(buckets: &[Bucket]) -> String {
             &bytes(bucket.bytes),
             &quota,
             &versioning,
-            &duration::timestamp(bucket.created_ms),
+            &timestamp(WallTime(bucket.created_ms)),
         ]);
     }
     table.align_right(1..=4).render()

@@ -15,8 +15,8 @@ use crate::output::{self, escape};
 pub enum LogCommand {
     /// Print operations, oldest first, with their index, time, principal and outcome
     ///
-    /// By default the log retains seven days, 1 GiB or 5 % of a drive, whichever is least. The server's --history-days and
-    /// --history-mib change that.
+    /// By default the log retains seven days, 1 GiB or 5 % of a drive, whichever is least. The server's --log-retention-days and
+    /// --log-retention-mib change that.
     #[command(
         after_help = "Examples:\n  cairn log tail                               # the last 100 entries\n  cairn log tail --from 0 --json               # all retained entries, as JSON Lines\n  cairn log tail --follow --bucket photos"
     )]

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use cairn_admin_api::api::drive::Drive;
+use cairn_admin_api::api::node::find_node;
 use cairn_admin_api::api::node::{CanStop, CanStopRequest, Node, NodeRemoval, RemoveNodeRequest};
 use cairn_admin_api::client::{Client, ClientError};
 use cairn_admin_api::{Empty, endpoints};
-use cairn_node::admin::node_lookup::find;
 use cairn_node::format::bytes;
 use cairn_node::runtime::node_process::{self, NodeOptions};
 use cairn_state_machine::FUNCTION_VERSION;
@@ -199,7 +199,7 @@ pub async fn run(command: NodeCommand) -> anyhow::Result<ExitCode> {
 
 async fn details(client: &Client, name: &str) -> anyhow::Result<NodeDetails> {
     let status = client.call(endpoints::GET_STATUS, &Empty {}).await?;
-    let node = find(&status.nodes, name)?.clone();
+    let node = find_node(&status.nodes, name)?.clone();
     let drives = status.drives.into_iter().filter(|drive| drive.node == node.id).collect();
     Ok(NodeDetails { node, drives })
 }
@@ -213,13 +213,18 @@ async fn poll_can_stop(check: &impl AsyncFn() -> Result<CanStop, ClientError>, w
                 last_response = Instant::now();
                 progress.message(&format!("waiting: {}", result.reasons.join("; ")));
             }
-            Err(error) if wait && error.should_try_another_node() && last_response.elapsed() < UNAVAILABLE_TIMEOUT => {
+            Err(error) if wait && is_transient(&error) && last_response.elapsed() < UNAVAILABLE_TIMEOUT => {
                 progress.message(&format!("waiting for the cluster to respond: {error}"));
             }
             Err(error) => return Err(error.into()),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Whether the error is expected while a node restarts.
+fn is_transient(error: &ClientError) -> bool {
+    error.should_try_another_node() || matches!(error, ClientError::NoQuorum(_))
 }
 
 async fn remove(args: &RemoveArgs) -> anyhow::Result<NodeRemoval> {

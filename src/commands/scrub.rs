@@ -3,14 +3,16 @@
 use std::process::ExitCode;
 
 use cairn_admin_api::api::drive::{DriveReports, StartScrubRequest};
+use cairn_admin_api::api::timestamp;
 use cairn_admin_api::{Empty, endpoints};
+use cairn_core::WallTime;
 use cairn_loadgen::quantity::parse_size;
 use cairn_node::format::bytes;
 use clap::Subcommand;
 
 use super::drive::report_name;
 use crate::connection::ConnectionArgs;
-use crate::output::{self, Table, Text, duration, or_dash};
+use crate::output::{self, Table, Text, or_dash};
 
 #[derive(Debug, Subcommand)]
 pub enum ScrubCommand {
@@ -55,7 +57,7 @@ fn render(reports: &DriveReports) -> String {
         table.row(&[
             report_name(report),
             &or_dash(scrub.map(|scrub| format!("{}{}", scrub.pass, if scrub.finished { ", done" } else { "" }))),
-            &or_dash(scrub.map(|scrub| duration::timestamp(scrub.started_ms))),
+            &or_dash(scrub.map(|scrub| timestamp(WallTime(scrub.started_ms)))),
             &or_dash(scrub.map(|scrub| bytes(scrub.bytes))),
             &bytes(report.live_bytes),
             &or_dash(scrub.map(|scrub| scrub.damaged)),

@@ -55,7 +55,7 @@ pub struct ServerArgs {
     #[command(flatten)]
     tls: TlsArgs,
     #[command(flatten)]
-    history: History,
+    log_retention: History,
 }
 
 /// Runs the server until it is shut down.
@@ -75,7 +75,7 @@ fn config(args: &ServerArgs) -> Result<ServerConfig, ConfigError> {
         no_signature_v2: args.no_signature_v2,
         master_keys: args.master_keys.clone(),
         tls: args.tls.config().map_err(|source| FileError::Unreadable { path: ".".into(), source })?,
-        history: args.history,
+        log_retention: args.log_retention,
     })
 }
 
@@ -102,7 +102,7 @@ mod tests {
         let path = home.path().join("server.toml");
         std::fs::write(
             &path,
-            "drives = ['a', '/b']\nlisten = '0.0.0.0:80'\nmetrics = '127.0.0.1:81'\nsignature_v2 = false\nbalancer_seconds = 3\nmaster_keys = 'keys'\n[history]\ndays = 30\n",
+            "drives = ['a', '/b']\nlisten = '0.0.0.0:80'\nmetrics = '127.0.0.1:81'\nsignature_v2 = false\nshutdown_delay_seconds = 3\nmaster_keys = 'keys'\n[log_retention]\ndays = 30\n",
         )
         .unwrap();
         let file = path.to_str().unwrap();
@@ -114,12 +114,12 @@ mod tests {
         assert_eq!(from_file.state, Path::new(STATE_USUAL));
         assert_eq!(from_file.metrics.map(|metrics| metrics.port()), Some(81));
         let mixed =
-            resolve(&["/c", "--config", file, "--listen", "127.0.0.1:9", "--state", "s", "--history-mib", "64"])
+            resolve(&["/c", "--config", file, "--listen", "127.0.0.1:9", "--state", "s", "--log-retention-mib", "64"])
                 .unwrap();
         assert_eq!((mixed.drives, mixed.listen.port()), (vec![PathBuf::from("/c")], 9));
         assert_eq!(mixed.state, Path::new("s"));
-        assert_eq!(from_file.history, History { days: Some(30), mib: None });
-        assert_eq!(mixed.history, History { days: Some(30), mib: Some(64) });
+        assert_eq!(from_file.log_retention, History { days: Some(30), mib: None });
+        assert_eq!(mixed.log_retention, History { days: Some(30), mib: Some(64) });
         assert_eq!(resolve(&["/c"]).unwrap().listen, LISTEN_USUAL);
         assert_eq!(resolve(&["/c"]).unwrap().metrics, None, "metrics are off by default");
     }

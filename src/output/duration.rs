@@ -1,6 +1,4 @@
-//! Formats durations and timestamps.
-
-use std::time::{Duration, UNIX_EPOCH};
+//! Formats durations.
 
 /// An elapsed time, rounded down.
 pub fn elapsed(seconds: u64) -> String {
@@ -21,13 +19,6 @@ pub fn estimate(seconds: u64) -> String {
         7200..172_800 => format!("about {} h", seconds.div_ceil(3600)),
         _ => format!("about {} days", seconds.div_ceil(86_400)),
     }
-}
-
-/// A Unix time in milliseconds, in RFC 3339 format.
-pub fn timestamp(millis: u64) -> String {
-    /// The end of the year 9999; RFC 3339 cannot represent later times.
-    const MILLIS_MAX: u64 = 253_402_300_799_999;
-    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(millis.min(MILLIS_MAX))).to_string()
 }
 
 #[cfg(test)]

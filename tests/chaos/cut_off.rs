@@ -26,7 +26,7 @@ fn must_have_died(status: std::process::ExitStatus, moment: Moment) {
 
 /// The same server, which ends at a moment.
 fn mortal(launch: &Launch, moment: Moment) -> Launch {
-    launch.clone().args(&["--dies-at", moment.name()])
+    launch.clone().args(&["--crash-at", moment.name()])
 }
 
 /// The rows agree with each other, and the drives with the rows.

@@ -98,7 +98,7 @@ async fn a_surviving_leader_reports_the_lost_quorum_before_and_after_its_restart
     // Gossip still calls the node alive, as it does for one in a restart loop.
     site.kill("three");
     let (text, _) = site.run("one", "cairn status");
-    assert!(text.contains("2 of 3 alive, 3 vote (3 wanted), writes survive the loss of 0 more"), "{text}");
+    assert!(text.contains("2 of 3 alive, 3 voters (target 3), writes survive the loss of 0 more"), "{text}");
     page::run(site, page::part(TROUBLESHOOTING, "A node is down"));
 
     site.kill("two");
@@ -143,7 +143,7 @@ fn a_surviving_follower_reports_paused_voters_also_to_commands_on_their_machines
     site.signal("three", Signal::CONT);
     let text = wait_for(|| site.run("one", "cairn status").0, "2 of 3 alive");
     assert!(!text.contains("unknown or none"), "{text}");
-    wait_for(|| site.run("one", "cairn raft add 10.0.0.3:7000").0, "leads in term");
+    wait_for(|| site.run("one", "cairn raft add 10.0.0.3:7000").0, "is the leader in term");
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn an_unmounted_disk_has_no_free_space_and_a_remedy() {
     assert!(text.contains("may be unmounted") && !text.contains("Filesystem"), "{text}");
 
     let old = drive_at(&server, &drives[2])["id"].as_str().unwrap().to_owned();
-    wait_for(|| server.ask(&["drive", "replace", "m3/c", drives[2].to_str().unwrap()]).0, "takes the place of");
+    wait_for(|| server.ask(&["drive", "replace", "m3/c", drives[2].to_str().unwrap()]).0, "and replaces");
     let (text, code) = server.ask(&["drive", "identify", "m3/c"]);
     assert!(code == 0 && !text.contains(&old), "{text}");
     let (text, _) = server.ask(&["drive", "identify", &old]);

@@ -79,7 +79,7 @@ async fn a_disk_is_drained_under_load_and_unplugged() {
     let said =
         memory.busy_while(std::slice::from_ref(&s3), &mut generator, drained).await.expect("it is empty in time");
     assert!(
-        said.0.contains(&format!("nothing is left on {}", home.path().join("disk-3").display())) && said.1 == 0,
+        said.0.contains(&format!("drained {}", home.path().join("disk-3").display())) && said.1 == 0,
         "{said:?}"
     );
     assert!(drives(&server).iter().all(|(label, _)| label != "disk-3"), "{:?}", drives(&server));

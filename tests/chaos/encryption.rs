@@ -8,7 +8,6 @@ use bytes::Bytes;
 use cairn_core::Clock as _;
 use cairn_core::clock::SystemClock;
 use cairn_harness::{S3, Site};
-use cairn_node::admin::calendar::civil;
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::credentials::Credentials;
 use cairn_node::config::join_token::JoinToken;
@@ -26,17 +25,17 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// An authority, and one certificate of it for all nodes, in the directory of each.
 fn certify(site: &Site, machines: &[&str]) {
-    certify_until(site, machines, (4000, 1, 1));
+    certify_until(site, machines, 700_000);
 }
 
-/// The same with the day on which the certificate ends.
-fn certify_until(site: &Site, machines: &[&str], (year, month, day): (u64, u64, u64)) {
+/// The same with the expiry date, in days since the Unix epoch.
+fn certify_until(site: &Site, machines: &[&str], day: u64) {
     let (authority_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = params.self_signed(&authority_key).unwrap();
     let mut node = CertificateParams::new(vec!["nodes".to_owned()]).unwrap();
-    node.not_after = date_time_ymd(year as i32, month as u8, day as u8);
+    node.not_after = date_time_ymd(1970, 1, 1) + Duration::from_secs(day * 24 * 60 * 60);
     let node = node.signed_by(&key, &Issuer::new(params, authority_key)).unwrap();
     for machine in machines {
         let dir = site.path(machine, "/etc/cairn");
@@ -62,7 +61,7 @@ async fn a_cluster_goes_over_to_tls_between_its_nodes_while_clients_write() {
 
     let section = "\n[node_tls]\ncertificate = \"node.crt\"\nkey = \"node.key\"\nauthorities = \"nodes-ca.crt\"\n";
     let mut written = 0;
-    for (step, expected) in [(format!("{section}plain_too = true\n"), "take `plain_too` out"), (section.to_owned(), "")]
+    for (step, expected) in [(format!("{section}allow_plaintext = true\n"), "remove `allow_plaintext`"), (section.to_owned(), "")]
     {
         for (at, machine) in MACHINES.into_iter().enumerate() {
             let file = site.path(machine, "/etc/cairn/node.toml");
@@ -175,7 +174,7 @@ fn a_certificate_is_named_before_it_ends_whichever_node_is_asked() {
     let mut site = Site::new(CAIRN, home.path());
     let site = &mut site;
     let today = SystemClock::start().wall().as_millis() / (24 * 60 * 60 * 1000);
-    certify_until(site, &["one", "two"], civil(today + 9));
+    certify_until(site, &["one", "two"], today + 9);
     site.form(&["one", "two"], &format!("/srv/disk-1 {FILES}"), &[]);
     for machine in ["one", "two"] {
         let began = Instant::now();

@@ -82,7 +82,7 @@ async fn three_drives_lost_cost_just_the_objects_that_needed_them_and_these_are_
     let found = until(&server, "all is whole", |status| counted(status) && status["data"]["stripes"] == 40);
     assert_eq!(found["exposure"]["total"]["whole"]["objects"], 41, "{found:#}");
     assert!(found["exposure"]["since_ms"].is_null() && found["data"]["survives_drives"] == 2, "{found:#}");
-    assert_eq!(server.ask(&["unreadable"]), ("every object can be read\n".to_owned(), 0));
+    assert_eq!(server.ask(&["unreadable"]), ("all objects are readable\n".to_owned(), 0));
     let (launch, _) = server.stop();
 
     for number in 2..=4 {

@@ -200,7 +200,7 @@ const ZONE_SINCE: u8 = 7;
 #[test]
 fn an_earlier_release_holds_back_what_it_does_not_know_and_does_not_come_back_later() {
     let (now, before) = (u64::from(cairn_state_machine::FUNCTION_VERSION), ZONE_SINCE - 1);
-    let (earlier, home) = (["--function", &before.to_string()], tempfile::tempdir().unwrap());
+    let (earlier, home) = (["--state-machine-version", &before.to_string()], tempfile::tempdir().unwrap());
     let mut site = Site::new(CAIRN, home.path());
     let site = &mut site;
     let machines = ["one", "two", "three"];

@@ -60,7 +60,7 @@ fn what_does_not_belong_is_refused_before_anything_is_written() {
     let made = site.must("one", "cairn init /srv/disk-1 /srv/disk-2 --listen 10.0.0.1:7000 --json");
     let made: serde_json::Value = serde_json::from_str(&made).unwrap();
     assert_eq!((&made["config"], made["files"].as_array().map(Vec::len)), (&"/etc/cairn/node.toml".into(), Some(3)));
-    site.refused("one", "cairn init /srv/disk-3 --listen 10.0.0.1:7000", &["node.toml", "made before"]);
+    site.refused("one", "cairn init /srv/disk-3 --listen 10.0.0.1:7000", &["node.toml", "already exists"]);
     let word = site.must("one", "cairn node token").trim().to_owned();
     let told: serde_json::Value = serde_json::from_str(&site.must("one", "cairn node token --json")).unwrap();
     assert_eq!(told["token"], word);
@@ -69,8 +69,8 @@ fn what_does_not_belong_is_refused_before_anything_is_written() {
     site.start("one");
 
     // Tokens: cut short, and something else.
-    site.refused("two", &join("/srv/disk-1").replace(&word, &word[..word.len() - 9]), &["not whole"]);
-    site.refused("two", &join("/srv/disk-1").replace(&word, "hunter2"), &["no token"]);
+    site.refused("two", &join("/srv/disk-1").replace(&word, &word[..word.len() - 9]), &["incomplete"]);
+    site.refused("two", &join("/srv/disk-1").replace(&word, "hunter2"), &["not a join token"]);
     // Another cluster has another secret, and its drives are its own.
     site.must("six", "cairn init /srv/disk-1 --listen 10.0.0.6:7000");
     let stranger = "--cluster /etc/cairn/cluster.json --seeds 10.0.0.1:7000";
@@ -81,11 +81,11 @@ fn what_does_not_belong_is_refused_before_anything_is_written() {
     std::fs::remove_file(copy).unwrap();
     std::fs::rename(site.path("six", "/srv/disk-1"), site.path("two", "/srv/foreign")).unwrap();
     site.refused("two", &join("/srv/disk-1 /srv/foreign"), &["/srv/foreign", "belongs to"]);
-    site.refused("two", "cairn init /srv/foreign --listen 10.0.0.2:7000", &["/srv/foreign", "a cluster that exists"]);
+    site.refused("two", "cairn init /srv/foreign --listen 10.0.0.2:7000", &["/srv/foreign", "an existing cluster"]);
     // One directory under two names, and other people's files.
     std::os::unix::fs::symlink("disk-1", site.path("two", "/srv/link")).unwrap();
     std::fs::create_dir(site.path("two", "/srv/disk-1")).unwrap();
-    site.refused("two", &join("/srv/disk-1 /srv/link"), &["/srv/link", "one directory"]);
+    site.refused("two", &join("/srv/disk-1 /srv/link"), &["/srv/link", "the same directory"]);
     std::fs::create_dir(site.path("two", "/srv/photos")).unwrap();
     std::fs::write(site.path("two", "/srv/photos/holiday.jpg"), b"mine").unwrap();
     site.refused("two", &join("/srv/photos"), &["/srv/photos", "holiday.jpg"]);

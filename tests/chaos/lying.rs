@@ -55,7 +55,7 @@ async fn nothing_that_is_rebuilt_is_left_to_a_drive_that_lies() {
     server.stop();
     fs::remove_dir_all(dir.join("drive-3")).unwrap();
 
-    let server = launch.clone().args(&["--forgets", "drive-8"]).start();
+    let server = launch.clone().args(&["--lose-writes-on", "drive-8"]).start();
     assert_eq!(server.ask(&["repair", "resume"]).1, 0);
     server.wait_until_redundant(PATIENCE);
     let status: Value = serde_json::from_str(&server.ask(&["status", "--json"]).0).unwrap();
@@ -81,7 +81,7 @@ async fn nothing_that_is_packed_is_left_to_a_drive_that_lies() {
     server.stop();
 
     // One of six, and 4+2 takes them all: no stripe is made without asking it.
-    let server = launch.clone().args(&["--forgets", "drive-6"]).start();
+    let server = launch.clone().args(&["--lose-writes-on", "drive-6"]).start();
     let s3 = server.s3();
     let mut objects = BTreeMap::new();
     for number in 0..SMALL_OBJECTS {

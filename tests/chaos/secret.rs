@@ -42,7 +42,7 @@ async fn a_secret_is_changed_under_load_and_a_node_that_was_away_is_told_what_to
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
     let said = site.must("two", "cairn secret rotate");
-    assert!(said.contains("the old one opens nothing"), "{said}");
+    assert!(said.contains("the old secret is revoked"), "{said}");
     let before = done.load(Ordering::Relaxed);
     while done.load(Ordering::Relaxed) < before + 5 && !load.is_finished() {
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;

@@ -268,7 +268,7 @@ async fn a_voter_that_is_removed_votes_no_more_until_it_is_added() {
     assert_eq!(kept_from_voting(&cluster), [id]);
     // Now there is nobody left to take another seat.
     let (said, code) = cluster.ask_node(fourth, &["raft", "remove", &member(&cluster, other).to_string()]);
-    assert!(code == 1 && said.contains("--fewer"), "{said}");
+    assert!(code == 1 && said.contains("--allow-fewer-voters"), "{said}");
 
     // It follows the log as before, and a new start gives it no vote.
     cluster.kill(&victim);

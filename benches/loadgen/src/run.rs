@@ -98,7 +98,7 @@ pub async fn run(
     let elapsed = clock.elapsed().since(start);
     let report = {
         let stats = shared.stats.lock().unwrap_or_else(PoisonError::into_inner);
-        Report::total(&shared.plan, endpoint, &stats, elapsed, shared.stop.is_cancelled())
+        Report::of(&shared.plan, endpoint, &stats, elapsed, shared.stop.is_cancelled())
     };
     let cleanup_error = clear(&shared, &mut setup_client, progress).await.err();
     Ok(Outcome { report, cleanup_error: cleanup_error.map(|failure| (shared.bucket.name().to_owned(), failure)) })

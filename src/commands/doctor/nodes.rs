@@ -54,7 +54,7 @@ fn tls_migration_advice(nodes: &[NodeCheck]) -> Option<String> {
     }
     Some(if never.is_empty() {
         format!(
-            "all nodes use TLS, but plaintext is still accepted by {}: remove `plain_too` from their configuration and restart them",
+            "all nodes use TLS, but plaintext is still accepted by {}: remove `allow_plaintext` from their configuration and restart them",
             mixed.join(", ")
         )
     } else {
@@ -88,7 +88,7 @@ mod tests {
         use PeerTls::{Always, Mixed, Never};
         assert_eq!((with([Never, Never]), with([Always, Always])), (String::new(), String::new()));
         assert!(with([Mixed, Never]).contains("not 10.0.0.2:7000: add [node_tls]"));
-        assert!(with([Mixed, Always]).contains("10.0.0.1:7000: remove `plain_too`"));
+        assert!(with([Mixed, Always]).contains("10.0.0.1:7000: remove `allow_plaintext`"));
     }
 
     #[test]
