@@ -34,6 +34,7 @@
 //! Nothing here decides that a drive is lost: it is proposed, and the log says so. And nothing here is trusted to be alone:
 //! every change is a compare-and-set that the state machine judges, so two daemons could only waste each other's work.
 
+pub mod audit;
 pub mod census;
 pub mod compact;
 pub mod config;

@@ -32,6 +32,7 @@
 pub mod capacity;
 mod condition;
 pub mod conformance;
+pub mod device;
 pub mod drive;
 pub mod drive_dir;
 pub mod enlistment;

@@ -1,152 +1,140 @@
-//! `cairn audit`: does the ledger balance, and do the drives hold what it says (invariant 11)?
-//!
-//! ```text
-//! POST /.cairn/v1/audit -> begins one, or joins the one that runs    GET /.cairn/v1/audit?id=..  -> how far, or the report
-//!      rows at one index, 4,096 at a time -> cairn_state_machine::audit -> balance
-//!      with `physical`: stripes of the same rows, 1,024 at a time, beside what each drive lists -> inventory
-//! ```
-//! One audit runs at a time in a process. It stops nobody: it reads rows at one index while others are written, in steps of
-//! some milliseconds with as long a rest behind each. As long as it runs its view keeps what was deleted since from being
-//! collected.
+//! Starts and polls audits. A process runs at most one at a time; `cairn_repair::audit` does the work.
 
-mod inventory;
-mod run;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use cairn_admin_api::api::WAIT_SECONDS_MAX;
+use cairn_admin_api::api::audit::{Audit, AuditProgress, AuditReport, AuditRequest, AuditedBucket, AuditedDrive, Inventory, Mismatch, StartAuditRequest};
+use cairn_core::{Clock, Drives};
+use cairn_metadata::Client;
+use cairn_repair::audit::{self, Comparison, inventory};
+use cairn_repair::census::drive_states;
+use cairn_state_machine::audit::Imbalance;
+use tokio::sync::watch;
 
-pub use run::{Audits, Subjects};
+use super::AdminParts;
+use super::error::{Result, conflict, not_found};
+use super::status::drive_state;
+use crate::drives::names::Names;
 
-/// Where audits are asked for.
-pub const AUDIT_PATH: &str = "/.cairn/v1/audit";
-
-/// How an audit is doing.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Progress {
-    /// Rows are counted.
-    Counting {
-        /// How many until now.
-        rows: u64,
-    },
-    /// Drives are compared.
-    Comparing {
-        /// How many stripes until now.
-        stripes: u64,
-    },
-    /// It is over.
-    Done(Box<Report>),
-    /// It broke off. Begin another one.
-    Failed {
-        /// Why.
-        reason: String,
-    },
+/// The dependencies of an audit, and the latest audit of this process.
+pub(super) struct Audits {
+    client: Client,
+    drives: Arc<Drives>,
+    clock: Arc<dyn Clock>,
+    latest: Mutex<Option<Handle>>,
 }
 
-impl Progress {
-    /// Whether nothing more comes.
-    pub fn is_over(&self) -> bool {
-        matches!(self, Self::Done(_) | Self::Failed { .. })
+#[derive(Clone)]
+struct Handle {
+    id: u64,
+    physical: bool,
+    progress: watch::Receiver<AuditProgress>,
+}
+
+impl Handle {
+    fn poll(&self) -> Audit {
+        // A task sends its result before it exits, so checking in this order cannot miss the result.
+        let exited = self.progress.has_changed().is_err();
+        let mut progress = self.progress.borrow().clone();
+        if exited && !progress.is_finished() {
+            progress = AuditProgress::Failed { reason: "the audit task exited without a result".to_owned() };
+        }
+        Audit { id: self.id, progress }
     }
 }
 
-/// An audit, as it is asked for again.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Begun {
-    /// Which one.
-    pub id: u64,
-    /// How it is doing.
-    pub progress: Progress,
+/// Starts an audit, or joins the running one if it covers the request.
+pub(super) async fn start(audits: Arc<Audits>, StartAuditRequest { physical }: StartAuditRequest) -> Result<Audit> {
+    let mut latest = audits.latest.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(running) = latest.as_ref().filter(|handle| !handle.poll().progress.is_finished()) {
+        if physical && !running.physical {
+            return Err(conflict("a metadata-only audit is running: retry when it has finished"));
+        }
+        return Ok(running.poll());
+    }
+    let id = latest.as_ref().map_or(1, |handle| handle.id + 1);
+    let (sender, progress) = watch::channel(AuditProgress::Counting { rows: 0 });
+    let task = audits.clone();
+    tokio::spawn(async move {
+        sender.send_replace(match task.run(physical, &sender).await {
+            Ok(report) => AuditProgress::Done(Box::new(report)),
+            Err(error) => AuditProgress::Failed { reason: error.to_string() },
+        });
+    });
+    Ok(latest.insert(Handle { id, physical, progress }).poll())
 }
 
-/// What was found.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Report {
-    /// Whether everything that was compared agrees, and all that should be was.
-    pub balanced: bool,
-    /// All of it is about the rows at this index of the log.
-    pub index: u64,
-    /// How many rows were read.
-    pub rows: u64,
-    /// How many stripes there are.
-    pub stripes: u64,
-    /// How many extents there are.
-    pub extents: u64,
-    /// Extents that stand in the metadata.
-    pub extents_in_metadata: u64,
-    /// Their bytes.
-    pub bytes_in_metadata: u64,
-    /// What was counted in each bucket.
-    pub buckets: Vec<Bucket>,
-    /// What was counted on each drive.
-    pub drives: Vec<Drive>,
-    /// What does not balance.
-    pub imbalances: Vec<Imbalance>,
-    /// Whether there is more than is told.
-    pub more: bool,
-    /// Whether the drives were asked, too.
-    pub physical: bool,
-    /// How long it took.
-    pub took_ms: u64,
+pub(super) async fn get(audits: Arc<Audits>, AuditRequest { id, wait }: AuditRequest) -> Result<Audit> {
+    let latest = audits.latest.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let unknown = || not_found("no such audit: the node has restarted, or a later audit has replaced it");
+    let mut handle = latest.filter(|handle| handle.id == id).ok_or_else(unknown)?;
+    let wait = Duration::from_secs(wait.min(WAIT_SECONDS_MAX));
+    drop(tokio::time::timeout(wait, handle.progress.wait_for(AuditProgress::is_finished)).await);
+    Ok(handle.poll())
 }
 
-/// A bucket, counted.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Bucket {
-    /// Its name; its id where it has none.
-    pub name: String,
-    /// Objects, without delete markers.
-    pub objects: u64,
-    /// Versions of all kinds.
-    pub versions: u64,
-    /// The sizes of all versions.
-    pub bytes: u64,
+impl Audits {
+    pub(super) fn new(parts: &AdminParts) -> Self {
+        Self { client: parts.client.clone(), drives: parts.drives.clone(), clock: parts.clock.clone(), latest: Mutex::default() }
+    }
+
+    async fn run(&self, physical: bool, progress: &watch::Sender<AuditProgress>) -> Result<AuditReport> {
+        let (clock, started) = (&*self.clock, self.clock.elapsed());
+        let view = self.client.read().await?;
+        let (states, names) = (drive_states(&view)?, Names::read(&view)?);
+        let balance = audit::count(&view, clock, &|rows| drop(progress.send_replace(AuditProgress::Counting { rows }))).await?;
+        let mut comparison = Comparison::default();
+        if physical {
+            let report = |stripes| drop(progress.send_replace(AuditProgress::Comparing { stripes }));
+            comparison = audit::compare(&self.client, &view, &self.drives, clock, &report).await?;
+        }
+        let buckets = balance.buckets.into_iter().map(|(id, (name, ledger))| AuditedBucket {
+            name: name.map_or_else(|| id.to_string(), |name| name.to_string()),
+            objects: ledger.objects,
+            versions: ledger.versions,
+            bytes: ledger.bytes,
+        });
+        let drives = states.iter().map(|(id, row)| {
+            let ledger = balance.drives.get(id).copied().unwrap_or_default();
+            AuditedDrive {
+                id: id.to_string(),
+                label: names.drive(*id),
+                state: drive_state(row.state),
+                chunks: ledger.chunks,
+                bytes: ledger.bytes,
+                garbage_chunks: ledger.garbage_chunks,
+                garbage_bytes: ledger.garbage_bytes,
+                inventory: comparison.drives.get(id).cloned().map(to_api),
+            }
+        });
+        let ledgers = balance.imbalances.into_iter().map(|Imbalance { of, kept, counted }| Mismatch { subject: of, recorded: kept, counted });
+        let chunks = comparison.missing.iter().map(|(drive, name)| Mismatch {
+            subject: format!("chunk {name}"),
+            recorded: format!("on drive {drive}"),
+            counted: "missing".to_owned(),
+        });
+        let mismatches: Vec<_> = ledgers.chain(chunks).collect();
+        let drives_agree = comparison.drives.values().all(|drive| drive.missing == 0 && drive.problem.is_none());
+        Ok(AuditReport {
+            consistent: mismatches.is_empty() && !balance.more && drives_agree,
+            index: view.index().0,
+            rows: balance.rows,
+            stripes: balance.stripes,
+            extents: balance.extents,
+            extents_in_metadata: balance.here.extents,
+            bytes_in_metadata: balance.here.bytes,
+            buckets: buckets.collect(),
+            drives: drives.collect(),
+            mismatches,
+            truncated: balance.more,
+            physical,
+            took_ms: u64::try_from(clock.elapsed().since(started).as_millis()).unwrap_or(u64::MAX),
+        })
+    }
 }
 
-/// A drive, counted.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Drive {
-    /// Its id.
-    pub id: String,
-    /// What a person calls it.
-    pub label: String,
-    /// What the log says of it.
-    pub state: String,
-    /// Chunks that stripes have on it.
-    pub chunks: u64,
-    /// Their bytes.
-    pub bytes: u64,
-    /// Chunks on it that are garbage.
-    pub garbage_chunks: u64,
-    /// Their bytes.
-    pub garbage_bytes: u64,
-    /// What it says itself, if it was asked.
-    pub inventory: Option<Inventory>,
-}
-
-/// What a drive holds, beside what the rows say.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Inventory {
-    /// Chunks that the rows name and the drive has.
-    pub present: u64,
-    /// Chunks that the rows name and the drive does not have.
-    pub missing: u64,
-    /// Chunks that wait to be collected.
-    pub garbage: u64,
-    /// Chunks that no row names: of writes that are under way or have failed. The census condemns what stays.
-    pub unnamed: u64,
-    /// Those of the unnamed chunks that are quarantined.
-    pub quarantined: u64,
-    /// Why it could not be compared to the end, if it could not.
-    pub problem: Option<String>,
-}
-
-/// A count that is not what there is.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Imbalance {
-    /// Whose count.
-    pub of: String,
-    /// What is kept.
-    pub kept: String,
-    /// What was counted.
-    pub counted: String,
+fn to_api(inventory: inventory::Inventory) -> Inventory {
+    let inventory::Inventory { present, missing, garbage, unreferenced, quarantined, problem } = inventory;
+    Inventory { present, missing, garbage, unreferenced, quarantined, problem }
 }

@@ -1,95 +1,87 @@
-//! `cairn bucket`: what each bucket holds, by the ledger that every operation keeps.
-//!
-//! ```text
-//! GET  /.cairn/v1/buckets?after=NAME    -> a page of buckets behind a name, in order of their names, at one index
-//! POST /.cairn/v1/buckets/quota?bucket= -> how much one may hold at most: see `bucket/quota.rs`
-//! POST /.cairn/v1/buckets/limit?max=    -> how many buckets a user may own: see `bucket/limit.rs`
-//! ```
+//! Bucket usage, quotas and bucket limits. The state machine enforces the quotas and limits; these handlers only read and set them.
 
-pub mod limit;
-pub mod quota;
-
+use cairn_admin_api::api::bucket::{Bucket, BucketLimit, BucketLimitRequest, BucketPage, ListBucketsRequest, SetBucketLimitRequest, SetQuotaRequest};
 use cairn_core::{BucketId, BucketName};
-use cairn_metadata::query;
-use cairn_state_machine::row::Row;
-use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Versioning};
+use cairn_gateway::authority::user_id;
+use cairn_metadata::{Client, View, query};
+use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Versioning};
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::owner::{EVERY_OWNER, OwnerRow};
 use cairn_state_machine::rows::upload::BucketUploadsRow;
-use cairn_state_machine::{RowError, RowSource};
-use serde::{Deserialize, Serialize};
+use cairn_state_machine::{Operation, Refusal, Row};
 
-/// Where buckets are asked for.
-pub const BUCKETS_PATH: &str = "/.cairn/v1/buckets";
+use super::error::{Result, commit, invalid, not_found};
 
-/// The most on one page.
+/// The number of buckets on a page.
 const PAGE_MAX: usize = 1000;
 
-/// One bucket and what it holds.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Bucket {
-    /// Its name.
-    pub name: String,
-    /// Its id, which no other bucket ever has, whatever it is called.
-    pub id: String,
-    /// When it was made, in milliseconds since 1970.
-    pub created_ms: u64,
-    /// Whose it is.
-    pub owner: String,
-    /// `off`, `enabled` or `suspended`.
-    pub versioning: String,
-    /// Whether its versions can be locked.
-    pub locks: bool,
-    /// Keys whose newest version is an object.
-    pub objects: u64,
-    /// Versions of all kinds, delete markers included.
-    pub versions: u64,
-    /// The sizes of all versions.
-    pub bytes: u64,
-    /// Multipart uploads in progress.
-    pub uploads: u64,
-    /// Their parts.
-    pub upload_parts: u64,
-    /// How many bytes it may hold, parts of uploads under way among them; none for as many as there is room for.
-    #[serde(default)]
-    pub quota_bytes: Option<u64>,
-    /// How many versions, delete markers, uploads and parts it may hold.
-    #[serde(default)]
-    pub quota_objects: Option<u64>,
+pub(super) async fn list(client: Client, request: ListBucketsRequest) -> Result<BucketPage> {
+    let after = request.after.filter(|name| !name.is_empty()).map(BucketName::new).transpose().map_err(invalid)?;
+    let view = client.read().await?;
+    let found = query::buckets(&view, after.as_ref(), PAGE_MAX)?;
+    let next = found.get(PAGE_MAX - 1).map(|(name, ..)| name.to_string());
+    let buckets = found.into_iter().map(|(_, id, row)| describe(&view, id, row)).collect::<Result<_>>()?;
+    Ok(BucketPage { buckets, next })
 }
 
-/// Some buckets, in order of their names.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Page {
-    /// They.
-    pub buckets: Vec<Bucket>,
-    /// Where the next page begins; none where this is the last one.
-    pub next: Option<String>,
+pub(super) async fn set_quota(client: Client, request: SetQuotaRequest) -> Result<Bucket> {
+    let (id, row) = find(&client.read().await?, &request.bucket)?;
+    let current = row.quota.unwrap_or_default();
+    let quota = Quota { bytes: request.bytes.unwrap_or(current.bytes), objects: request.objects.unwrap_or(current.objects) };
+    if quota != current {
+        commit(&client, vec![Operation::SetQuota(id, quota)]).await?;
+    }
+    let view = client.read().await?;
+    let (id, row) = find(&view, &request.bucket)?;
+    describe(&view, id, row)
 }
 
-/// The page behind a name.
-pub fn page(rows: &impl RowSource, after: Option<&BucketName>) -> Result<Page, RowError> {
-    let found = query::buckets(rows, after, PAGE_MAX)?;
-    let next = found.get(PAGE_MAX - 1).map(|(name, ..)| name.as_str().to_owned());
-    let read = |(name, id, row)| one(rows, &name, id, row);
-    Ok(Page { buckets: found.into_iter().map(read).collect::<Result<_, RowError>>()?, next })
+pub(super) async fn get_limit(client: Client, BucketLimitRequest { user }: BucketLimitRequest) -> Result<BucketLimit> {
+    let view = client.read().await?;
+    let row = OwnerRow::get(&view, &owner_id(&view, user.as_deref())?)?.unwrap_or_default();
+    let limit = row.effective_limit(&OwnerRow::get(&view, &EVERY_OWNER.to_owned())?.unwrap_or_default());
+    let buckets = user.is_some().then_some(row.buckets);
+    Ok(BucketLimit { user, buckets, limit, inherited: row.bucket_limit.is_none() })
 }
 
-/// One bucket with what it holds.
-fn one(rows: &impl RowSource, name: &BucketName, id: BucketId, row: BucketRow) -> Result<Bucket, RowError> {
-    let BucketLedgerRow { objects, versions, bytes } = BucketLedgerRow::get(rows, &id)?.unwrap_or_default();
-    let uploads = BucketUploadsRow::get(rows, &id)?.unwrap_or_default();
+pub(super) async fn set_limit(client: Client, SetBucketLimitRequest { user, max }: SetBucketLimitRequest) -> Result<BucketLimit> {
+    let owner = owner_id(&client.read().await?, user.as_deref())?;
+    commit(&client, vec![Operation::SetBucketLimit(owner, max)]).await?;
+    get_limit(client, BucketLimitRequest { user }).await
+}
+
+/// Looks up a bucket by name.
+pub(super) fn find(view: &View, name: &str) -> Result<(BucketId, BucketRow)> {
+    let name = BucketName::new(name).map_err(invalid)?;
+    query::bucket_by_name(view, &name)?.ok_or_else(|| not_found(format_args!("there is no bucket {name}")))
+}
+
+/// The owner id of the user with this access key, or without one, the id under which the default limit is stored.
+fn owner_id(view: &View, access_key: Option<&str>) -> Result<String> {
+    let Some(key) = access_key else { return Ok(EVERY_OWNER.to_owned()) };
+    if AccessKeyRow::get(view, &key.to_owned())?.is_none_or(|row| row.root) {
+        return Err(not_found(format_args!("no user has the access key {key}; root keys have no bucket limit")));
+    }
+    Ok(user_id(ClusterRow::get(view, &())?.ok_or(Refusal::NotFormed)?.id, key))
+}
+
+fn describe(view: &View, id: BucketId, row: BucketRow) -> Result<Bucket> {
+    let BucketLedgerRow { objects, versions, bytes } = BucketLedgerRow::get(view, &id)?.unwrap_or_default();
+    let uploads = BucketUploadsRow::get(view, &id)?.unwrap_or_default();
     let quota = row.quota.unwrap_or_default();
+    let versioning = match row.versioning {
+        Versioning::Off => "off",
+        Versioning::Enabled => "enabled",
+        Versioning::Suspended => "suspended",
+    };
     Ok(Bucket {
-        name: name.as_str().to_owned(),
+        name: row.name.to_string(),
         id: id.to_string(),
         created_ms: row.created.as_millis(),
         owner: row.owner,
-        versioning: match row.versioning {
-            Versioning::Off => "off",
-            Versioning::Enabled => "enabled",
-            Versioning::Suspended => "suspended",
-        }
-        .to_owned(),
-        locks: row.lock.is_some(),
+        versioning: versioning.to_owned(),
+        object_lock: row.lock.is_some(),
         objects,
         versions,
         bytes,

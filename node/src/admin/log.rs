@@ -1,141 +1,194 @@
-//! The log, read aloud: every change with its index, its time, who asked for it, what it was and what came of it.
+//! Converts the entries of this node's operation log to a list of changes.
 //!
-//! ```text
-//! cairn log tail -> GET /.cairn/v1/log?from=..&wait=.. -> answer: entries of this node's own log -> a page of changes
-//! ```
-//! A page is bounded by the entries that it is made from: a MiB of them, or one. With `wait` a question behind the end is
-//! answered when the next entry is applied, or empty when the time is over: so nobody asks again and again.
+//! With `wait`, a request beyond the end of the log is a long poll: it returns when the next entry is applied, or empty on timeout.
 
-pub mod handler;
-
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use cairn_core::{BucketId, LogIndex, SessionId};
+use cairn_metadata::{Client, LogContent, LogEntry, LogReadError, MetadataNode, View};
+use cairn_state_machine::rows::bucket::{BucketRow, made_at, made_by};
+use cairn_state_machine::rows::session::{SessionKind, SessionRow};
+use cairn_state_machine::{Batch, Operation, Proposal, Row, RowError};
+use cairn_admin_api::api::WAIT_SECONDS_MAX;
+use cairn_admin_api::api::log::{LogChange, LogOutcome, LogPage, LogRequest, is_bucket_filter};
 
-/// Where the log is asked for.
-pub const LOG_PATH: &str = "/.cairn/v1/log";
+use super::error::{Result, invalid};
+use crate::format::timestamp;
 
-/// How long a question waits for an entry at most: less than whoever asks waits for an answer.
-pub const WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// What is asked.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Asked {
-    /// From which entry on; none for the last hundred.
-    pub from: Option<u64>,
-    /// Only what is about one bucket, by name or by id: the name may have been given to several, one after the other.
-    pub bucket: Option<String>,
-    /// How long to wait for an entry where there is none yet.
-    pub wait: Duration,
+/// The number of entries returned if the request has no start index.
+const ENTRIES_DEFAULT: u64 = 100;
+
+/// The most names of deleted buckets that are looked up in the log for one page.
+const LOOKUPS_MAX: usize = 64;
+
+pub(super) async fn read((node, client): (MetadataNode, Client), request: LogRequest) -> Result<LogPage> {
+    if let Some(bucket) = request.bucket.as_ref().filter(|bucket| !is_bucket_filter(bucket)) {
+        return Err(invalid(format_args!("{bucket:?} is not a bucket name or id")));
+    }
+    let from = match request.from {
+        Some(from) => LogIndex(from),
+        None => LogIndex((client.read_stale().index().0 + 1).saturating_sub(ENTRIES_DEFAULT)),
+    };
+    if request.wait > 0 {
+        let waited = tokio::time::timeout(Duration::from_secs(request.wait.min(WAIT_SECONDS_MAX)), node.until_applied(from)).await;
+        waited.unwrap_or_default();
+    }
+    let from = from.max(node.log_begins());
+    let page = match node.read_log(from).await {
+        // The log was truncated concurrently.
+        Err(LogReadError::Gone { first }) => node.read_log(first).await?,
+        page => page?,
+    };
+    let from = page.entries.first().map_or(page.next, |entry| entry.index);
+    let mut builder = PageBuilder::new(&node, client.read_stale());
+    let mut changes = Vec::new();
+    for entry in &page.entries {
+        builder.entry(entry, request.bucket.as_deref(), &mut changes).await?;
+    }
+    Ok(LogPage { from: from.0, next: page.next.0, applied: page.applied.0, changes })
 }
 
-impl Asked {
-    /// As a query: sorted by name, and of letters that stand for themselves.
-    pub fn to_query(&self) -> String {
-        let bucket = self.bucket.iter().map(|bucket| format!("bucket={bucket}"));
-        let from = self.from.iter().map(|from| format!("from={from}"));
-        let wait = (!self.wait.is_zero()).then(|| format!("wait={}", self.wait.as_secs()));
-        bucket.chain(from).chain(wait).collect::<Vec<_>>().join("&")
+/// Builds the changes of one page, and caches the names that it looks up.
+struct PageBuilder<'a> {
+    node: &'a MetadataNode,
+    view: View,
+    buckets: BTreeMap<BucketId, Option<String>>,
+    sessions: BTreeMap<SessionId, Option<String>>,
+    lookups: usize,
+}
+
+impl<'a> PageBuilder<'a> {
+    fn new(node: &'a MetadataNode, view: View) -> Self {
+        Self { node, view, buckets: BTreeMap::new(), sessions: BTreeMap::new(), lookups: 0 }
     }
 
-    /// The inverse of [`Self::to_query`].
-    pub fn from_query(query: &str) -> Result<Self, String> {
-        let mut asked = Self::default();
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let number = || value.parse::<u64>().map_err(|_| format!("{name} is a number, and not {value:?}"));
-            match name {
-                "from" => asked.from = Some(number()?),
-                "wait" => asked.wait = Duration::from_secs(number()?).min(WAIT_MAX),
-                "bucket" if is_plain(value) => asked.bucket = Some(value.to_owned()),
-                "bucket" => return Err(format!("{value:?} is no name of a bucket")),
-                _ => return Err(format!("nobody knows what {name} means")),
+    async fn entry(&mut self, entry: &LogEntry, filter: Option<&str>, changes: &mut Vec<LogChange>) -> Result<()> {
+        let raft_change = |operation: &str, detail: String| LogChange {
+            index: entry.index.0,
+            ordinal: 0,
+            time: None,
+            term: entry.term,
+            access_key: None,
+            session: None,
+            role: None,
+            operation: operation.to_owned(),
+            bucket: None,
+            bucket_id: None,
+            object: None,
+            detail,
+            outcome: LogOutcome::Done,
+            refusal: None,
+        };
+        match &entry.content {
+            LogContent::Batch(batch) => self.batch(entry, batch, filter, changes).await?,
+            _ if filter.is_some() => {}
+            LogContent::Blank => changes.push(raft_change("NewLeader", String::new())),
+            LogContent::Members(members) => {
+                let role = |votes: &bool| if *votes { "voter" } else { "learner" };
+                let describe = |(id, node, voting): &(u64, _, bool)| format!("{id}={node}:{}", role(voting));
+                changes.push(raft_change("Members", members.iter().map(describe).collect::<Vec<_>>().join(" ")));
             }
         }
-        Ok(asked)
+        Ok(())
+    }
+
+    async fn batch(
+        &mut self,
+        entry: &LogEntry,
+        batch: &Batch,
+        filter: Option<&str>,
+        changes: &mut Vec<LogChange>,
+    ) -> Result<()> {
+        let mut ordinal = 0_u16;
+        for (proposal_index, proposal) in batch.proposals.iter().enumerate() {
+            for (operation_index, operation) in proposal.operations.iter().enumerate() {
+                let operation = operation.unguarded();
+                let described = operation.describe();
+                let created = matches!(operation, Operation::CreateBucket { .. }).then(|| made_by(entry.index, ordinal));
+                let (id, number) = (described.bucket.or(created), ordinal);
+                ordinal = ordinal.saturating_add(1);
+                let bucket = match (operation, id) {
+                    (Operation::CreateBucket { name, .. }, _) => Some(name.to_string()),
+                    (_, Some(id)) => self.bucket(id).await?,
+                    (_, None) => None,
+                };
+                let id = id.map(|id| id.to_string());
+                if filter.is_some_and(|filter| Some(filter) != bucket.as_deref() && Some(filter) != id.as_deref()) {
+                    continue;
+                }
+                let (outcome, refusal) = match &entry.refused {
+                    None => (LogOutcome::Unknown, None),
+                    Some(refused) => match refused.iter().find(|(proposal, operation, _)| (*proposal, *operation) == (proposal_index, operation_index)) {
+                        Some((_, _, refusal)) => (LogOutcome::Refused, Some(refusal.to_string())),
+                        None => (LogOutcome::Done, None),
+                    },
+                };
+                changes.push(LogChange {
+                    index: entry.index.0,
+                    ordinal: u32::from(number),
+                    time: Some(timestamp(batch.time)),
+                    term: entry.term,
+                    access_key: access_key(proposal, operation_index),
+                    session: proposal.request.map(|request| request.session.to_string()),
+                    role: proposal.request.map_or(Ok(None), |request| self.role(request.session))?,
+                    operation: described.what.to_owned(),
+                    bucket,
+                    bucket_id: id,
+                    object: described.key.map(|key| key.as_str().to_owned()),
+                    detail: described.detail,
+                    outcome,
+                    refusal,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// A bucket's name. That of a deleted bucket is read from the entry that created it, while the log retains that entry.
+    async fn bucket(&mut self, id: BucketId) -> Result<Option<String>> {
+        if let Some(known) = self.buckets.get(&id) {
+            return Ok(known.clone());
+        }
+        let name = match BucketRow::get(&self.view, &id)? {
+            Some(row) => Some(row.name.to_string()),
+            None if self.lookups < LOOKUPS_MAX => {
+                self.lookups += 1;
+                self.former_name(id).await
+            }
+            None => None,
+        };
+        self.buckets.insert(id, name.clone());
+        Ok(name)
+    }
+
+    async fn former_name(&self, id: BucketId) -> Option<String> {
+        let (index, ordinal) = made_at(id);
+        // The name is optional, so a truncated log is not an error.
+        let page = self.node.read_log(index).await.ok()?;
+        let LogContent::Batch(batch) = &page.entries.first()?.content else { return None };
+        let mut operations = batch.proposals.iter().flat_map(|proposal| &proposal.operations);
+        match operations.nth(usize::from(ordinal)).map(Operation::unguarded) {
+            Some(Operation::CreateBucket { name, .. }) => Some(name.to_string()),
+            _ => None,
+        }
+    }
+
+    /// The kind and node of a session.
+    fn role(&mut self, id: SessionId) -> Result<Option<String>, RowError> {
+        if let Some(known) = self.sessions.get(&id) {
+            return Ok(known.clone());
+        }
+        let role = SessionRow::get(&self.view, &id)?.map(|row| match row.kind {
+            SessionKind::Gateway => format!("gateway on {}", row.node),
+            SessionKind::Repair => format!("repair on {}", row.node),
+        });
+        self.sessions.insert(id, role.clone());
+        Ok(role)
     }
 }
 
-/// Whether a text may be a bucket's name or id: then it needs no escapes in a query.
-pub fn is_plain(text: &str) -> bool {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
-    !text.is_empty() && text.len() <= 255 && text.bytes().all(plain)
-}
-
-/// Some changes, in the order of the log.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Page {
-    /// The entry that this begins with: a later one than was asked for, where the log does not go back so far.
-    pub from: u64,
-    /// The entry that the next page begins with.
-    pub next: u64,
-    /// The last entry that the answering node has applied.
-    pub applied: u64,
-    /// The changes.
-    pub changes: Vec<Change>,
-}
-
-/// One change.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Change {
-    /// Its entry of the log.
-    pub index: u64,
-    /// Which operation of that entry it is.
-    pub operation: u32,
-    /// When, by the leader's calendar, as in 2026-11-21T12:00:00.000Z; none for what Raft itself writes.
-    pub time: Option<String>,
-    /// The term of the leader that wrote it.
-    pub term: u64,
-    /// On whose behalf: an access key, or `anonymous`; none for what a server did by itself.
-    pub key: Option<String>,
-    /// The session that asked: of a gateway or a repair daemon.
-    pub session: Option<String>,
-    /// What that session does, and where, as long as it lives.
-    pub role: Option<String>,
-    /// What: the operation's name.
-    pub what: String,
-    /// The bucket's name, where it is known still.
-    pub bucket: Option<String>,
-    /// The bucket's id.
-    pub bucket_id: Option<String>,
-    /// The object's key.
-    pub object: Option<String>,
-    /// More about it, as `name=value`.
-    pub detail: String,
-    /// What came of it.
-    pub outcome: Effect,
-    /// Why it was refused, if it was.
-    pub refusal: Option<String>,
-}
-
-/// What came of an operation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Effect {
-    /// It changed what it says.
-    Done,
-    /// It changed nothing.
-    Refused,
-    /// It was applied before the answering node's memory begins, and may have been refused.
-    Unknown,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn questions_come_back() {
-        for asked in [
-            Asked::default(),
-            Asked { from: Some(7), bucket: Some("a-b.c".into()), wait: Duration::from_secs(20) },
-            Asked { wait: Duration::from_secs(3), ..Asked::default() },
-        ] {
-            assert_eq!(Asked::from_query(&asked.to_query()), Ok(asked));
-        }
-        assert_eq!(Asked::from_query("wait=99999").unwrap().wait, WAIT_MAX);
-        for senseless in ["from=x", "from", "wait=-1", "bucket=", "bucket=a%20b", "limit=7"] {
-            assert!(Asked::from_query(senseless).is_err(), "{senseless}");
-        }
-    }
+fn access_key(proposal: &Proposal, operation_index: usize) -> Option<String> {
+    proposal.author(operation_index).map(|key| if key.is_empty() { "anonymous".to_owned() } else { key.to_owned() })
 }

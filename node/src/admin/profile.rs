@@ -1,18 +1,12 @@
-//! `cairn profile`: what storage classes ask for, and which bucket has which.
-//!
-//! ```text
-//! GET  /.cairn/v1/profiles                                    -> profiles, buckets that have one, what the drives would fit
-//! GET  /.cairn/v1/profiles/plan?bucket=..&class=..            -> what it would take to write a bucket anew
-//! POST /.cairn/v1/profiles?class=..&geometry=..&lowers=1      -> a profile is added, or asks for something else
-//! POST /.cairn/v1/profiles/bucket?bucket=..&class=..&lowers=1 -> a bucket gets a profile; what it holds is re-encoded
-//! ```
+//! Lists and changes storage profiles, and assigns them to buckets.
 
-use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
-use bytes::Bytes;
-use cairn_core::{BucketName, Geometry};
-use cairn_metadata::{ProposeError, View, query};
+use cairn_admin_api::Empty;
+use cairn_admin_api::api::profile::{self as api, ApplyProfileRequest, Profile, ProfilePlan, ProfilePlanRequest, Profiles, PutProfileRequest};
+use cairn_core::{Drives, Geometry};
+use cairn_metadata::{Client, View, query};
 use cairn_repair::census::drive_states;
 use cairn_state_machine::operation::ProfileChange;
 use cairn_state_machine::row::Table;
@@ -20,249 +14,119 @@ use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, BucketProfile, ConfigKind};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::DriveState;
-use cairn_state_machine::{Operation, Outcome, Refusal, Row, RowError, RowSource};
-use http::{Method, StatusCode};
-use serde::{Deserialize, Serialize};
+use cairn_state_machine::{Operation, Row};
 
-use crate::admin::{self, Admin};
+use super::bucket;
+use super::error::{Result, commit, invalid, not_found};
 
-/// Where profiles are asked for.
-pub const PROFILES_PATH: &str = "/.cairn/v1/profiles";
-
-/// Where a plan is.
-pub const PLAN_PATH: &str = "/.cairn/v1/profiles/plan";
-
-/// Where a bucket gets one.
-pub const BUCKET_PATH: &str = "/.cairn/v1/profiles/bucket";
-
-/// The most buckets that are told.
+/// The most buckets that are listed.
 const BUCKETS_MAX: usize = 1000;
 
-/// How much a re-encoding writes in a second where drives have nothing better to do, parity included: a guess on the careful side,
-/// for the time that a plan says. It rests as long as it works.
+/// A conservative estimate of the write rate of re-encoding on idle drives, including parity. The job pauses for as long as it
+/// works, so a plan doubles the resulting time.
 const BYTES_PER_SECOND: u64 = 64 << 20;
 
-/// What storage classes ask for, and who has which.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Profiles {
-    /// All profiles.
-    pub profiles: Vec<Profile>,
-    /// Buckets whose objects get another one than STANDARD when nobody names a class.
-    pub buckets: Vec<OfBucket>,
-    /// What STANDARD would be for as many drives as there are, where that is not what it is.
-    pub proposed: Option<String>,
-}
-
-/// A profile.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Profile {
-    /// The storage class that clients name.
-    pub class: String,
-    /// k+m.
-    pub geometry: String,
-    /// How many drives may be lost.
-    pub survives: usize,
-    /// What a byte takes on the drives.
-    pub overhead: f64,
-}
-
-/// The profile of a bucket.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OfBucket {
-    /// Its name.
-    pub bucket: String,
-    /// The storage class.
-    pub class: String,
-    /// Whether everything that it held before has it, too.
-    pub recoded: bool,
-}
-
-/// What it would take to write a bucket anew.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Plan {
-    /// The bucket.
-    pub bucket: String,
-    /// The storage class.
-    pub class: String,
-    /// What it asks for.
-    pub geometry: String,
-    /// What the bucket's objects got until now.
-    pub now: String,
-    /// The most bytes that are read: those of all versions.
-    pub bytes: u64,
-    /// What these take on the drives when they are written anew. The old ones are given back some ten minutes later.
-    pub written_bytes: u64,
-    /// What all drives have free.
-    pub free_bytes: u64,
-    /// How many drives may be lost then; until an object is written anew, it survives what it does now.
-    pub survives: usize,
-    /// Whether that is less than STANDARD promises.
-    pub lowers: bool,
-    /// About how long it takes where nobody else works.
-    pub seconds: u64,
-    /// Why it cannot be done, if it cannot.
-    pub refused: Option<String>,
-}
-
-/// Why there is no answer.
-#[derive(Debug, thiserror::Error)]
-enum Fault {
-    #[error("{0}")]
-    Wrong(String),
-    #[error("refused: {0}")]
-    Refused(Refusal),
-    #[error(transparent)]
-    Rows(#[from] RowError),
-    #[error(transparent)]
-    Propose(#[from] ProposeError),
-}
-
-impl Fault {
-    fn status(&self) -> StatusCode {
-        match self {
-            Self::Wrong(_) => StatusCode::BAD_REQUEST,
-            Self::Refused(_) => StatusCode::CONFLICT,
-            Self::Rows(_) | Self::Propose(_) => StatusCode::SERVICE_UNAVAILABLE,
+pub(super) async fn list(client: Client, _: Empty) -> Result<Profiles> {
+    let view = client.read().await?;
+    let all = query::profiles(&view)?;
+    let mut assigned = Vec::new();
+    BucketConfigRow::scan(&view, &[Table::BucketConfig as u8], |(bucket, _), row| {
+        if let BucketConfig::Profile(profile) = row.config {
+            assigned.push((bucket, profile));
         }
+        if assigned.len() < BUCKETS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    let by_id = |id: ProfileId| all.iter().find(|(known, _)| *known == id).map(|(_, row)| row);
+    let mut buckets = Vec::new();
+    for (id, BucketProfile { profile, recoded, .. }) in assigned {
+        let bucket = BucketRow::get(&view, &id)?.map_or_else(|| id.to_string(), |row| row.name.to_string());
+        let class = by_id(profile).map_or_else(String::new, |row| row.class.clone());
+        buckets.push(api::BucketProfile { bucket, class, reencoded: recoded });
     }
-}
-
-/// Answers.
-pub async fn answer(admin: &Admin, method: &Method, path: &str, asked: &str) -> (StatusCode, Bytes) {
-    let asked: BTreeMap<String, String> = form_urlencoded::parse(asked.as_bytes()).into_owned().collect();
-    let view = match admin.client.read().await {
-        Ok(view) => view,
-        Err(error) => return admin::refusal(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
-    };
-    let told = match (method, path) {
-        (&Method::GET, "profiles") => profiles(&view).map(|told| admin::json(StatusCode::OK, &told)),
-        (&Method::GET, "profiles/plan") => plan(admin, &view, &asked).map(|told| admin::json(StatusCode::OK, &told)),
-        (&Method::POST, "profiles") => put(admin, &view, &asked).await.map(|told| admin::json(StatusCode::OK, &told)),
-        (&Method::POST, "profiles/bucket") => {
-            apply(admin, &view, &asked).await.map(|told| admin::json(StatusCode::OK, &told))
-        }
-        _ => Err(Fault::Wrong(format!("nothing answers {method} {path}"))),
-    };
-    told.unwrap_or_else(|fault| admin::refusal(fault.status(), fault.to_string()))
-}
-
-fn told(row: &ProfileRow) -> Profile {
-    let geometry = row.geometry;
-    Profile {
-        class: row.class.clone(),
+    let recommended = Geometry::standard_for(active_drives(&view)?);
+    let is_current = by_id(ProfileId::STANDARD).is_some_and(|row| row.geometry == recommended);
+    let profiles = all.iter().map(|(_, ProfileRow { class, geometry, .. })| Profile {
+        class: class.clone(),
         geometry: geometry.to_string(),
         survives: geometry.m(),
         overhead: geometry.positions() as f64 / geometry.k() as f64,
+    });
+    Ok(Profiles { profiles: profiles.collect(), buckets, proposed: (!is_current).then(|| recommended.to_string()) })
+}
+
+pub(super) async fn put(client: Client, request: PutProfileRequest) -> Result<Profiles> {
+    let PutProfileRequest { class, geometry, allow_lower_redundancy: lowers } = request;
+    if class.is_empty() {
+        return Err(invalid("class must not be empty"));
     }
-}
-
-fn profiles(rows: &impl RowSource) -> Result<Profiles, Fault> {
-    let all = query::profiles(rows)?;
-    let mut buckets = Vec::new();
-    BucketConfigRow::scan(rows, &[Table::BucketConfig as u8], |(bucket, _), row| {
-        if let BucketConfig::Profile(chosen) = row.config {
-            buckets.push((bucket, chosen));
-        }
-        if buckets.len() < BUCKETS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-    })?;
-    let class = |id: ProfileId| {
-        all.iter().find(|(known, _)| *known == id).map_or_else(String::new, |(_, row)| row.class.clone())
-    };
-    let mut of_buckets = Vec::new();
-    for (id, BucketProfile { profile, recoded, .. }) in buckets {
-        let bucket = BucketRow::get(rows, &id)?.map_or_else(|| id.to_string(), |row| row.name.to_string());
-        of_buckets.push(OfBucket { bucket, class: class(profile), recoded });
-    }
-    let drives = drive_states(rows)?.values().filter(|row| row.state == DriveState::Active).count();
-    let fits = Geometry::standard_for(drives);
-    let standard = all.iter().find(|(id, _)| *id == ProfileId::STANDARD).map(|(_, row)| row.geometry);
-    let proposed = (standard != Some(fits)).then(|| fits.to_string());
-    Ok(Profiles { profiles: all.iter().map(|(_, row)| told(row)).collect(), buckets: of_buckets, proposed })
-}
-
-fn of<'a>(asked: &'a BTreeMap<String, String>, name: &str) -> Result<&'a str, Fault> {
-    let found = asked.get(name).map(String::as_str).filter(|value| !value.is_empty());
-    found.ok_or_else(|| Fault::Wrong(format!("{name} is not said")))
-}
-
-fn by_class(rows: &impl RowSource, class: &str) -> Result<(ProfileId, ProfileRow), Fault> {
-    let found = query::profiles(rows)?.into_iter().find(|(_, row)| row.class == class);
-    found.ok_or_else(|| Fault::Wrong(format!("there is no storage class {class}: see `cairn profile ls`")))
-}
-
-async fn put(admin: &Admin, view: &View, asked: &BTreeMap<String, String>) -> Result<Profiles, Fault> {
-    let class = of(asked, "class")?.to_owned();
-    let geometry: Geometry =
-        of(asked, "geometry")?.parse().map_err(|_| Fault::Wrong("geometry: such as 4+2".into()))?;
-    let all = query::profiles(view)?;
-    let known = all.iter().find(|(_, row)| row.class == class);
-    // Numbers are never used again, and profiles never go.
-    let next = all.last().map_or(0, |(id, _)| id.0 + 1);
-    let (id, from) = known.map_or((ProfileId(next), None), |(id, row)| (*id, Some(row.geometry)));
-    let drives = drive_states(view)?.values().filter(|row| row.state == DriveState::Active).count();
+    let geometry: Geometry = geometry.parse().map_err(|_| invalid("geometry: expected a value such as 4+2"))?;
+    let view = client.read().await?;
+    let all = query::profiles(&view)?;
+    // Profiles are never deleted, so ids are never reused.
+    let next = ProfileId(all.last().map_or(0, |(id, _)| id.0 + 1));
+    let (id, from) = all.iter().find(|(_, row)| row.class == class).map_or((next, None), |(id, row)| (*id, Some(row.geometry)));
+    let drives = active_drives(&view)?;
     if geometry.fit(drives).is_none() {
-        let needs = geometry.m() + 1;
-        return Err(Fault::Wrong(format!("{geometry} needs {needs} drives at least, and {drives} are active")));
+        let required = geometry.m() + 1;
+        return Err(invalid(format_args!("{geometry} needs at least {required} drives, and {drives} are active")));
     }
-    let lowers = asked.contains_key("lowers");
-    propose(admin, Operation::Profile(ProfileChange::Put { id, class, geometry, from, lowers })).await?;
-    profiles(&admin.client.read().await.map_err(|error| Fault::Wrong(error.to_string()))?)
+    commit(&client, vec![Operation::Profile(ProfileChange::Put { id, class, geometry, from, lowers })]).await?;
+    list(client, Empty {}).await
 }
 
-async fn apply(admin: &Admin, view: &View, asked: &BTreeMap<String, String>) -> Result<Plan, Fault> {
-    let plan = plan(admin, view, asked)?;
-    let name = BucketName::new(plan.bucket.clone()).map_err(|error| Fault::Wrong(error.to_string()))?;
-    let (id, _) =
-        query::bucket_by_name(view, &name)?.ok_or_else(|| Fault::Wrong(format!("there is no bucket {name}")))?;
-    let (profile, _) = by_class(view, &plan.class)?;
-    let chosen = BucketProfile { profile, recoded: false, lowers: asked.contains_key("lowers") };
-    propose(admin, Operation::PutBucketConfig { id, config: BucketConfig::Profile(chosen) }).await?;
+pub(super) async fn plan((client, drives): (Client, Arc<Drives>), request: ProfilePlanRequest) -> Result<ProfilePlan> {
+    estimate(&client.read().await?, &drives, &request.bucket, &request.class)
+}
+
+pub(super) async fn apply((client, drives): (Client, Arc<Drives>), request: ApplyProfileRequest) -> Result<ProfilePlan> {
+    let view = client.read().await?;
+    let plan = estimate(&view, &drives, &request.bucket, &request.class)?;
+    let ((id, _), (profile, _)) = (bucket::find(&view, &request.bucket)?, by_class(&view, &request.class)?);
+    let config = BucketConfig::Profile(BucketProfile { profile, recoded: false, lowers: request.allow_lower_redundancy });
+    commit(&client, vec![Operation::PutBucketConfig { id, config }]).await?;
     Ok(plan)
 }
 
-async fn propose(admin: &Admin, operation: Operation) -> Result<(), Fault> {
-    match admin.client.propose(vec![operation]).await?.into_iter().next() {
-        Some(Outcome::Refused(refusal)) => Err(Fault::Refused(refusal)),
-        _ => Ok(()),
-    }
+fn active_drives(view: &View) -> Result<usize> {
+    Ok(drive_states(view)?.values().filter(|row| row.state == DriveState::Active).count())
 }
 
-fn plan(admin: &Admin, rows: &impl RowSource, asked: &BTreeMap<String, String>) -> Result<Plan, Fault> {
-    let name = BucketName::new(of(asked, "bucket")?).map_err(|error| Fault::Wrong(error.to_string()))?;
-    let (id, row) =
-        query::bucket_by_name(rows, &name)?.ok_or_else(|| Fault::Wrong(format!("there is no bucket {name}")))?;
-    let (_, wanted) = by_class(rows, of(asked, "class")?)?;
-    let standard = by_class(rows, "STANDARD")?.1;
-    let now = match BucketConfigRow::get(rows, &(id, ConfigKind::Profile))?.map(|row| row.config) {
-        Some(BucketConfig::Profile(chosen)) => ProfileRow::get(rows, &chosen.profile)?.unwrap_or(standard.clone()),
-        _ => standard.clone(),
+fn by_class(view: &View, class: &str) -> Result<(ProfileId, ProfileRow)> {
+    let found = query::profiles(view)?.into_iter().find(|(_, row)| row.class == class);
+    found.ok_or_else(|| not_found(format_args!("there is no storage class {class}: see `cairn profile ls`")))
+}
+
+fn estimate(view: &View, drives: &Drives, bucket: &str, class: &str) -> Result<ProfilePlan> {
+    let (id, row) = bucket::find(view, bucket)?;
+    let (target, standard) = (by_class(view, class)?.1, by_class(view, "STANDARD")?.1);
+    let assigned = match BucketConfigRow::get(view, &(id, ConfigKind::Profile))?.map(|row| row.config) {
+        Some(BucketConfig::Profile(assigned)) => ProfileRow::get(view, &assigned.profile)?,
+        _ => None,
     };
-    let bytes = BucketLedgerRow::get(rows, &id)?.unwrap_or_default().bytes;
-    let geometry = wanted.geometry;
+    let current = assigned.as_ref().unwrap_or(&standard);
+    let bytes = BucketLedgerRow::get(view, &id)?.unwrap_or_default().bytes;
+    let geometry = target.geometry;
     let written_bytes = bytes.div_ceil(geometry.k() as u64) * geometry.positions() as u64;
-    let states = drive_states(rows)?;
-    let active = states.iter().filter(|(_, row)| row.state == DriveState::Active);
-    let free = active.filter_map(|(&drive, _)| Some(admin.drives.get(drive).ok()?.health().available_bytes));
+    let active = drive_states(view)?.into_iter().filter(|(_, row)| row.state == DriveState::Active);
+    let free = active.filter_map(|(drive, _)| Some(drives.get(drive).ok()?.health().available_bytes));
     let free_bytes: u64 = free.fold(0, u64::saturating_add);
-    let lowers = geometry.m() < standard.geometry.m();
-    let refused = if lowers && row.lock.is_some() {
-        Some("its versions can be locked, and would survive fewer losses than STANDARD promises".to_owned())
-    } else if written_bytes > free_bytes {
-        Some("the drives have not that much free".to_owned())
+    let lowers_redundancy = geometry.m() < standard.geometry.m();
+    let refused = if lowers_redundancy && row.lock.is_some() {
+        Some("its versions can be locked, so they must tolerate as many failures as STANDARD")
     } else {
-        None
+        (written_bytes > free_bytes).then_some("the drives do not have enough free space")
     };
-    Ok(Plan {
-        bucket: name.to_string(),
-        class: wanted.class,
+    Ok(ProfilePlan {
+        bucket: bucket.to_owned(),
+        class: target.class,
         geometry: geometry.to_string(),
-        now: format!("{} ({})", now.class, now.geometry),
+        current: format!("{} ({})", current.class, current.geometry),
         bytes,
         written_bytes,
         free_bytes,
         survives: geometry.m(),
-        lowers,
+        lowers_redundancy,
         seconds: (2 * written_bytes / BYTES_PER_SECOND).max(1),
-        refused,
+        refused: refused.map(str::to_owned),
     })
 }

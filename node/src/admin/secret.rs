@@ -1,109 +1,158 @@
-//! `cairn secret`: another secret for the nodes to know each other by, while they run.
+//! Rotates the peer secret while the cluster runs.
 //!
 //! ```text
-//! look: everybody there? -> one draws it, all accept both -> only when all do, and nobody has joined since: each refuses the old one
+//! all nodes respond -> one generates the secret -> all accept both -> no node has joined since -> all drop the old one
 //! ```
-//! Whatever ends in between leaves nodes that know each other, and the same command goes on from there. A node that was away meanwhile is
-//! told so when it comes back, and is brought the new secret by hand: nobody else can tell it from whoever the old one leaked to.
+//! The nodes can authenticate each other after every step, and repeating the request resumes an interrupted rotation. A node that
+//! was down must be given the new secret manually, because it cannot be distinguished from an attacker who has the old one.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use cairn_admin_api::Empty;
+use cairn_admin_api::api::node::{Node, find_node};
+use cairn_admin_api::api::secret::{NodeSecrets, RotateSecretRequest, SecretStatus};
+use cairn_cluster::CallError;
 use cairn_cluster::service::Declined;
-use cairn_cluster::{CallError, Standing};
 use cairn_core::NodeId;
 use futures::future::join_all;
-use http::{Method, StatusCode};
-use serde::{Deserialize, Serialize};
 
-use crate::admin::node_lookup::{FindError, find};
-use crate::admin::status::Node;
-use crate::admin::{Admin, Outlook, json, refusal};
+use super::error::{AdminError, Result, conflict};
+use super::node::NodeDirectory;
 use crate::config::peer_secrets::Fingerprint;
-use crate::control::secret_manager::{self, Accepts, Ask};
+use crate::peers::secret_manager::{self, Accepts, Ask};
+use crate::peers::view::Outlook;
 
-/// Where it is asked for: `GET` looks, `POST` changes it; `without` names nodes that are left behind, with commas between.
-pub const SECRET_PATH: &str = "/.cairn/v1/secret";
-
-/// What the nodes accept.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Secrets {
-    /// Each node.
-    pub nodes: Vec<Holder>,
-    /// Whether all that answer accept one secret, and the same.
-    pub settled: bool,
-}
-
-/// What one node accepts.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Holder {
-    /// Which node.
-    pub node: String,
-    /// Where others reach it.
-    pub address: Option<String>,
-    /// What its secrets are told apart by, the newest first. Nobody learns a secret from it.
-    pub secrets: Vec<String>,
-    /// Why it does not say so, or was left behind.
-    pub problem: Option<String>,
-}
-
-/// Why the secret was not changed. Nodes know each other as before, whatever came of it; the command may be said again.
-#[derive(Debug, thiserror::Error)]
-pub enum SecretError {
-    /// It is not clear which node is left behind.
-    #[error(transparent)]
-    Find(#[from] FindError),
-    /// It would leave somebody outside, or nobody would know it.
-    #[error("{0}")]
-    Refused(String),
-}
-
-/// A node, and what it said.
-struct Answered<'a> {
+/// A node and its reply.
+struct NodeReply<'a> {
     node: &'a Node,
-    said: Result<Accepts, CallError>,
+    result: Result<Accepts, CallError>,
 }
 
-async fn ask_all<'a>(outlook: &Outlook, nodes: &[&'a Node], ask: &Ask) -> Vec<Answered<'a>> {
+pub(super) async fn get(directory: Arc<NodeDirectory>, _: Empty) -> Result<SecretStatus> {
+    let (cluster, nodes) = (cluster(&directory)?, directory.list().await?);
+    Ok(summarize(&broadcast(cluster, &Vec::from_iter(&nodes), &Ask::Look).await))
+}
+
+pub(super) async fn rotate(directory: Arc<NodeDirectory>, request: RotateSecretRequest) -> Result<SecretStatus> {
+    let (cluster, mut nodes) = (cluster(&directory)?, directory.list().await?);
+    let mut skipped = BTreeSet::new();
+    for name in &request.without {
+        let node = find_node(&nodes, name)?;
+        if node.is_alive() {
+            return Err(conflict(format_args!("node {} is alive and cannot be skipped", node.name())));
+        }
+        skipped.insert(node.id.clone());
+    }
+    let (next, accept) = next_secret(cluster, &included(&nodes, &skipped)).await?;
+    loop {
+        distribute(cluster, &included(&nodes, &skipped), next, &accept).await?;
+        // A node that has joined in the meantime, with an older token, knows only the old secret.
+        let current = directory.list().await.map_err(|error| incomplete(error.to_string()))?;
+        let joined = current.iter().any(|node| nodes.iter().all(|known| known.id != node.id));
+        nodes = current;
+        if !joined {
+            break;
+        }
+    }
+    let replies = broadcast(cluster, &included(&nodes, &skipped), &Ask::Keep(next)).await;
+    if let Some(failure) = first_failure(&replies) {
+        return Err(conflict(format_args!(
+            "every node has the new secret, but one still accepts the old one: {failure}. Run the command again"
+        )));
+    }
+    let mut status = summarize(&replies);
+    status.nodes.extend(nodes.iter().filter(|node| skipped.contains(&node.id)).map(|node| NodeSecrets {
+        node: node.id.clone(),
+        address: node.address.clone(),
+        fingerprints: Vec::new(),
+        problem: Some("skipped: when it is back, run `cairn secret renew` there".to_owned()),
+    }));
+    Ok(status)
+}
+
+fn cluster(directory: &NodeDirectory) -> Result<&Outlook> {
+    directory.cluster.as_ref().ok_or_else(|| conflict("a standalone server has no peer secret"))
+}
+
+fn included<'a>(nodes: &'a [Node], skipped: &BTreeSet<String>) -> Vec<&'a Node> {
+    nodes.iter().filter(|node| !skipped.contains(&node.id)).collect()
+}
+
+/// The secret of an interrupted rotation, or else a new one, with the request that makes a node accept it.
+async fn next_secret(cluster: &Outlook, nodes: &[&Node]) -> Result<(Fingerprint, Ask)> {
+    let replies = broadcast(cluster, nodes, &Ask::Look).await;
+    if let Some(failure) = first_failure(&replies) {
+        return Err(conflict(format_args!(
+            "nothing was changed, because a node is unavailable: {failure}. Start it, or skip it with --without and give it the new secret manually"
+        )));
+    }
+    if let Some(rotation) = rotation_in_progress(&replies) {
+        return Ok(rotation);
+    }
+    let current = common_secret(&replies).ok_or_else(concurrent_rotation)?;
+    let manager = cluster.doorkeeper.clone();
+    let started = tokio::task::spawn_blocking(move || manager.begin(current).map(|()| manager.accepts()));
+    let started = started.await?.map_err(conflict)?;
+    Ok((started.secrets[0], Ask::Take(started.newest.ok_or_else(concurrent_rotation)?)))
+}
+
+/// Makes the nodes accept the new secret in addition to the old one.
+async fn distribute(cluster: &Outlook, nodes: &[&Node], next: Fingerprint, accept: &Ask) -> Result<()> {
+    let replies = broadcast(cluster, nodes, &Ask::Look).await;
+    if let Some(failure) = first_failure(&replies) {
+        return Err(incomplete(failure));
+    }
+    // A node that has only the new secret needs nothing, and could not decrypt a request encrypted with the old one.
+    let is_done = |reply: &NodeReply<'_>| reply.result.as_ref().is_ok_and(|accepts| accepts.secrets == [next]);
+    let pending: Vec<&Node> = replies.iter().filter(|reply| !is_done(reply)).map(|reply| reply.node).collect();
+    let replies = broadcast(cluster, &pending, accept).await;
+    if let Some(failure) = first_failure(&replies) {
+        return Err(incomplete(failure));
+    }
+    let has_other = |accepts: &Accepts| accepts.secrets.first() != Some(&next);
+    if replies.iter().any(|reply| reply.result.as_ref().is_ok_and(has_other)) { Err(concurrent_rotation()) } else { Ok(()) }
+}
+
+async fn broadcast<'a>(cluster: &Outlook, nodes: &[&'a Node], request: &Ask) -> Vec<NodeReply<'a>> {
     join_all(nodes.iter().map(async |node| {
-        let id = node.id.parse::<NodeId>().expect("a node's id is made of one");
-        let said = if id == outlook.me.node {
-            let (doorkeeper, ask) = (outlook.doorkeeper.clone(), ask.clone());
-            let acted = tokio::task::spawn_blocking(move || doorkeeper.act(ask)).await;
-            Ok(acted.expect("a file is written or not"))
+        let id = node.id.parse::<NodeId>().expect("the id was formatted from a NodeId");
+        let result = if id == cluster.me.node {
+            let (manager, request) = (cluster.doorkeeper.clone(), request.clone());
+            Ok(tokio::task::spawn_blocking(move || manager.act(request)).await.expect("writing the secrets file does not panic"))
         } else {
-            secret_manager::ask(&outlook.pool, id, ask).await
+            secret_manager::ask(&cluster.pool, id, request).await
         };
-        Answered { node, said }
+        NodeReply { node, result }
     }))
     .await
 }
 
-fn holder(answered: &Answered<'_>) -> Holder {
-    let (secrets, problem) = match &answered.said {
-        Ok(accepts) => (accepts.secrets.iter().map(ToString::to_string).collect(), accepts.problem.clone()),
-        Err(error) => (Vec::new(), Some(error.to_string())),
-    };
-    Holder { node: answered.node.id.clone(), address: answered.node.address.clone(), secrets, problem }
+fn summarize(replies: &[NodeReply<'_>]) -> SecretStatus {
+    let known: Vec<&Accepts> = replies.iter().filter_map(|reply| reply.result.as_ref().ok()).collect();
+    let converged = known.iter().all(|accepts| accepts.secrets.len() == 1 && accepts.secrets == known[0].secrets);
+    let nodes = replies.iter().map(|NodeReply { node, result }| {
+        let (fingerprints, problem) = match result {
+            Ok(accepts) => (accepts.secrets.iter().map(ToString::to_string).collect(), accepts.problem.clone()),
+            Err(error) => (Vec::new(), Some(error.to_string())),
+        };
+        NodeSecrets { node: node.id.clone(), address: node.address.clone(), fingerprints, problem }
+    });
+    SecretStatus { nodes: nodes.collect(), converged }
 }
 
-fn secrets(answered: &[Answered<'_>]) -> Secrets {
-    let known: Vec<&Accepts> = answered.iter().filter_map(|answered| answered.said.as_ref().ok()).collect();
-    let settled = known.iter().all(|accepts| accepts.secrets.len() == 1 && accepts.secrets == known[0].secrets);
-    Secrets { nodes: answered.iter().map(holder).collect(), settled }
-}
-
-/// The change that is under way, if there is one: of two that were begun at once, that for which every node decides.
-fn under_way(answered: &[Answered<'_>]) -> Option<(Fingerprint, Ask)> {
-    let begun = answered.iter().filter_map(|answered| {
-        let accepts = answered.said.as_ref().ok()?;
+/// Of concurrent rotations, every node chooses the one with the lowest fingerprint.
+fn rotation_in_progress(replies: &[NodeReply<'_>]) -> Option<(Fingerprint, Ask)> {
+    let rotations = replies.iter().filter_map(|reply| {
+        let accepts = reply.result.as_ref().ok()?;
         Some((*accepts.secrets.first()?, Ask::Take(accepts.newest.clone()?)))
     });
-    begun.min_by_key(|(secret, _)| *secret)
+    rotations.min_by_key(|(secret, _)| *secret)
 }
 
-/// The one secret that all of them accept, and nothing else.
-fn only(answered: &[Answered<'_>]) -> Option<Fingerprint> {
-    let mut all = answered.iter().map(|answered| match &answered.said {
+/// The secret, if every node accepts exactly the same one.
+fn common_secret(replies: &[NodeReply<'_>]) -> Option<Fingerprint> {
+    let mut all = replies.iter().map(|reply| match &reply.result {
         Ok(accepts) if accepts.secrets.len() == 1 => Some(accepts.secrets[0]),
         _ => None,
     });
@@ -111,133 +160,22 @@ fn only(answered: &[Answered<'_>]) -> Option<Fingerprint> {
     all.all(|other| other == Some(first)).then_some(first)
 }
 
-/// The first that did not do what it was asked.
-fn unwilling(answered: &[Answered<'_>]) -> Option<String> {
-    answered.iter().find_map(|Answered { node, said }| {
-        let why = match said {
+fn first_failure(replies: &[NodeReply<'_>]) -> Option<String> {
+    replies.iter().find_map(|NodeReply { node, result }| {
+        let reason = match result {
             Ok(accepts) => accepts.problem.clone()?,
-            Err(CallError::Declined(_, Declined::NoMethod)) => {
-                "its release cannot do that: upgrade it first".to_owned()
-            }
+            Err(CallError::Declined(_, Declined::NoMethod)) => "its release does not support rotation: upgrade it first".to_owned(),
             Err(CallError::Refused(_, refusal)) => refusal.to_string(),
-            Err(_) => "it does not answer".to_owned(),
+            Err(_) => "it does not respond".to_owned(),
         };
-        Some(format!("node {} ({}): {why}", node.id, node.address.as_deref().unwrap_or("address unknown")))
+        Some(format!("node {} ({}): {reason}", node.id, node.address.as_deref().unwrap_or("address unknown")))
     })
 }
 
-fn faster() -> SecretError {
-    SecretError::Refused("somebody else changes the secret at the same moment: say it again".to_owned())
+fn concurrent_rotation() -> AdminError {
+    conflict("another rotation is in progress: run the command again")
 }
 
-fn not_all(why: String) -> SecretError {
-    SecretError::Refused(format!("not every node has the new secret, so the old one stays, too: {why}. Say it again"))
-}
-
-/// The next secret, and how it is handed on: that of a change that was cut short, or one that is drawn here.
-async fn next_secret(outlook: &Outlook, nodes: &[&Node]) -> Result<(Fingerprint, Ask), SecretError> {
-    let seen = ask_all(outlook, nodes, &Ask::Look).await;
-    if let Some(why) = unwilling(&seen) {
-        return Err(SecretError::Refused(format!(
-            "nothing was changed, because a node cannot be told: {why}. Start it, or say --without it: it is then brought the new secret by hand"
-        )));
-    }
-    if let Some(begun) = under_way(&seen) {
-        return Ok(begun);
-    }
-    let before = only(&seen).ok_or_else(faster)?;
-    let doorkeeper = outlook.doorkeeper.clone();
-    let begin = move || doorkeeper.begin(before).map(|()| doorkeeper.accepts());
-    let begun = tokio::task::spawn_blocking(begin).await.expect("a file is written or not");
-    let begun = begun.map_err(|error| SecretError::Refused(error.to_string()))?;
-    Ok((begun.secrets[0], Ask::Take(begun.newest.ok_or_else(faster)?)))
-}
-
-/// Has these nodes accept it beside the one before.
-async fn hand_on(outlook: &Outlook, nodes: &[&Node], next: Fingerprint, take: &Ask) -> Result<(), SecretError> {
-    let seen = ask_all(outlook, nodes, &Ask::Look).await;
-    if let Some(why) = unwilling(&seen) {
-        return Err(not_all(why));
-    }
-    // Those that know the new one alone could not open what is sealed with the old one, and need nothing.
-    let has_it_alone = |seen: &Answered<'_>| seen.said.as_ref().is_ok_and(|accepts| accepts.secrets == [next]);
-    let open: Vec<&Node> = seen.iter().filter(|seen| !has_it_alone(seen)).map(|seen| seen.node).collect();
-    let taken = ask_all(outlook, &open, take).await;
-    if let Some(why) = unwilling(&taken) {
-        return Err(not_all(why));
-    }
-    let other = |accepts: &Accepts| accepts.secrets.first() != Some(&next);
-    if taken.iter().any(|taken| taken.said.as_ref().is_ok_and(other)) { Err(faster()) } else { Ok(()) }
-}
-
-fn told<'a>(nodes: &'a [Node], left: &BTreeSet<String>) -> Vec<&'a Node> {
-    nodes.iter().filter(|node| !left.contains(&node.id)).collect()
-}
-
-/// Changes it, or goes on with a change that was cut short.
-async fn rotate(
-    admin: &Admin,
-    outlook: &Outlook,
-    mut nodes: Vec<Node>,
-    without: &[String],
-) -> Result<Secrets, SecretError> {
-    let mut left = BTreeSet::new();
-    for asked in without {
-        let node = find(&nodes, asked)?;
-        if node.standing == Standing::Alive.to_string() {
-            return Err(SecretError::Refused(format!("node {} is alive: it is told like the others", node.name())));
-        }
-        left.insert(node.id.clone());
-    }
-    let (next, take) = next_secret(outlook, &told(&nodes, &left)).await?;
-    loop {
-        hand_on(outlook, &told(&nodes, &left), next, &take).await?;
-        // Who has joined meanwhile, with a token from before, knows the old one alone.
-        let now = admin.own_status().await.map_err(not_all)?.nodes;
-        let joined = now.iter().any(|node| nodes.iter().all(|known| known.id != node.id));
-        nodes = now;
-        if !joined {
-            break;
-        }
-    }
-    let kept = ask_all(outlook, &told(&nodes, &left), &Ask::Keep(next)).await;
-    if let Some(why) = unwilling(&kept) {
-        return Err(SecretError::Refused(format!(
-            "every node has the new secret, and one still accepts the old one: {why}. Say it again"
-        )));
-    }
-    let mut found = secrets(&kept);
-    found.nodes.extend(nodes.iter().filter(|node| left.contains(&node.id)).map(|node| Holder {
-        node: node.id.clone(),
-        address: node.address.clone(),
-        secrets: Vec::new(),
-        problem: Some("left behind: when it is back, run `cairn secret renew` there".to_owned()),
-    }));
-    Ok(found)
-}
-
-/// Answers the administration.
-pub async fn answer(admin: &Admin, method: &Method, query: &str) -> (StatusCode, bytes::Bytes) {
-    let Some(outlook) = &admin.outlook else {
-        return refusal(
-            StatusCode::CONFLICT,
-            "this machine runs alone: there is no node to show a secret to".to_owned(),
-        );
-    };
-    let nodes = match admin.own_status().await {
-        Ok(status) => status.nodes,
-        Err(error) => return refusal(StatusCode::SERVICE_UNAVAILABLE, error),
-    };
-    if method == Method::GET {
-        let all: Vec<&Node> = nodes.iter().collect();
-        return json(StatusCode::OK, &secrets(&ask_all(outlook, &all, &Ask::Look).await));
-    }
-    let without = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "without");
-    let without = without.map(|(_, names)| names.into_owned()).unwrap_or_default();
-    let without: Vec<String> = without.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
-    match rotate(admin, outlook, nodes, &without).await {
-        Ok(secrets) => json(StatusCode::OK, &secrets),
-        Err(error @ SecretError::Find(_)) => refusal(StatusCode::NOT_FOUND, error.to_string()),
-        Err(error @ SecretError::Refused(_)) => refusal(StatusCode::CONFLICT, error.to_string()),
-    }
+fn incomplete(reason: String) -> AdminError {
+    conflict(format_args!("not every node has the new secret, so the old one remains valid: {reason}. Run the command again"))
 }

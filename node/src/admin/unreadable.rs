@@ -1,223 +1,135 @@
-//! `cairn unreadable`: just those objects that cannot be read, by name.
+//! Lists the object versions that cannot be read.
 //!
-//! ```text
-//! GET /.cairn/v1/unreadable?after=..&bucket=..  -> what was found within a second, and where to go on
-//!      any node -> the one whose daemon counts (what is away) -> a walk over the rows as they are now
-//! ```
-//! Each page is of the rows at one index; a page may be empty and not the last. Nothing is remembered between two pages.
+//! Only the repair coordinator knows which chunks are unavailable, so other nodes forward the request to it. Each page is scanned
+//! from the current metadata; no state is kept between pages.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use cairn_cluster::service::{Declined, Failure, Reply};
-use cairn_cluster::{Call, Class, Payload, ServiceId};
-use cairn_core::{BucketId, BucketName, Clock};
+use cairn_admin_api::api::unreadable::{UnreadablePage, UnreadableRequest, UnreadableVersion};
+use cairn_core::{BucketId, Clock};
 use cairn_gateway::names;
-use cairn_metadata::{View, query};
+use cairn_metadata::{Client, View};
 use cairn_repair::exposure::walk::{Seen, Walk};
-use cairn_repair::{Away, Leadership, Standing};
+use cairn_repair::{Away, Meter, Standing};
 use cairn_state_machine::rows::bucket::BucketRow;
-use cairn_state_machine::{Row, RowError, RowSource};
-use http::StatusCode;
-use serde::{Deserialize, Serialize};
+use cairn_state_machine::{Row, RowError};
 
-use crate::admin::calendar;
-use crate::admin::status::forwarding::Telling;
-use crate::admin::{self, Admin};
+use super::error::{Result, invalid, unavailable};
+use super::rpc::{self, RpcError};
+use super::{AdminParts, bucket};
+use crate::format::timestamp;
+use crate::peers::view::Outlook;
 use crate::peers::rpc::UNREADABLE;
 
-/// Where it is asked for.
-pub const UNREADABLE_PATH: &str = "/.cairn/v1/unreadable";
-
-/// The most objects on a page.
+/// The most versions on a page.
 const PAGE_MAX: usize = 1000;
 
-/// How long a page is looked for.
+/// The longest scan for one page.
 const PAGE_TIME: Duration = Duration::from_secs(1);
 
-/// How many rows are looked up between two looks at the clock.
+/// The number of row lookups between checks of the clock.
 const STEP_LOOKUPS: usize = 2048;
 
-/// How long the node that knows is given.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The timeout for a request to the repair coordinator.
+const RPC_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The longest question: a key has a KiB, and stands in the query as hexadecimal digits.
-const QUESTION_BYTES_MAX: usize = 16 * 1024;
-
-/// A version that cannot be read.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Unreadable {
-    /// Its bucket.
-    pub bucket: String,
-    /// Its key.
-    pub key: String,
-    /// The version's id, as S3 has it.
-    pub version: String,
-    /// Whether it is the newest of its key.
-    pub newest: bool,
-    /// How many bytes it has.
-    pub bytes: u64,
-    /// When it was written.
-    pub modified: String,
-    /// `lost`, or `unreachable` while drives do not answer.
-    pub why: String,
+/// The dependencies of the listing.
+#[derive(Debug)]
+pub(super) struct UnreadableScanner {
+    client: Client,
+    meter: Meter,
+    clock: Arc<dyn Clock>,
+    cluster: Option<Outlook>,
 }
 
-/// What was found.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Page {
-    /// The index of the rows.
-    pub index: u64,
-    /// The versions.
-    pub found: Vec<Unreadable>,
-    /// What the next page is asked for with; none where this is the last one.
-    pub next: Option<String>,
-    /// Whether there may be more than are found: too many chunks are gone to be remembered one by one.
-    pub at_least: bool,
-}
-
-/// Answers, or has the node answer that knows.
-pub async fn ask(admin: &Admin, asked: &str) -> (StatusCode, Bytes) {
-    if let Some(outlook) = &admin.outlook
-        && let Leadership::Following(leader) = admin.meter.leadership()
-        && leader.node != outlook.me.node
-    {
-        let call = Call::new(ServiceId::CONTROL, UNREADABLE, Bytes::copy_from_slice(asked.as_bytes()));
-        let answer = match outlook.pool.call(leader.node, Class::Control, call, PATIENCE).await {
-            Ok(answer) => answer,
-            Err(error) => {
-                let error = format!("the repair coordinator does not respond: {error}");
-                return admin::refusal(StatusCode::SERVICE_UNAVAILABLE, error);
-            }
-        };
-        let status = <[u8; 2]>::try_from(&answer.head[..]).ok().map(u16::from_be_bytes);
-        return match (status.and_then(|status| StatusCode::from_u16(status).ok()), answer.body) {
-            (Some(status), Payload::Sealed(text)) => (status, text),
-            _ => {
-                let error = "the node that counts answers in another form".to_owned();
-                admin::refusal(StatusCode::SERVICE_UNAVAILABLE, error)
-            }
-        };
-    }
-    own(admin, asked).await
-}
-
-/// The answering end between nodes: the status, and the text.
-pub async fn answer(telling: &Telling, question: &[u8]) -> Result<Reply, Failure> {
-    if question.len() > QUESTION_BYTES_MAX {
-        return Err(Declined::NotUnderstood.into());
-    }
-    let asked = std::str::from_utf8(question).map_err(|_| Declined::NotUnderstood)?;
-    let (status, text) = own(telling.admin()?, asked).await;
-    let head = Bytes::copy_from_slice(&status.as_u16().to_be_bytes());
-    Ok(Reply { head, body: Payload::Sealed(text) })
-}
-
-/// What this node itself knows.
-async fn own(admin: &Admin, asked: &str) -> (StatusCode, Bytes) {
-    if admin.meter.redundancy().as_of_index.is_none() {
-        let error = "what the drives hold has not been counted yet: ask again".to_owned();
-        return admin::refusal(StatusCode::SERVICE_UNAVAILABLE, error);
-    }
-    let view = match admin.client.read().await {
-        Ok(view) => view,
-        Err(error) => return admin::refusal(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+pub(super) async fn list(scanner: Arc<UnreadableScanner>, request: UnreadableRequest) -> Result<UnreadablePage> {
+    let Some((cluster, coordinator)) = rpc::remote_coordinator(&scanner.meter, scanner.cluster.as_ref()) else {
+        return scanner.scan(request).await;
     };
-    let walk = match begin(&view, asked) {
-        Ok(walk) => walk,
-        Err(Question::Wrong(error)) => return admin::refusal(StatusCode::BAD_REQUEST, error),
-        Err(Question::Rows(error)) => return admin::refusal(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
-    };
-    let away = admin.meter.away();
-    let clock = admin.clock.clone();
-    // Runs are read from files: not on a thread that others wait for.
-    let looked = tokio::task::spawn_blocking(move || page(&view, &away, walk, &*clock)).await;
-    match looked {
-        Ok(Ok(page)) => admin::json(StatusCode::OK, &page),
-        Ok(Err(error)) => admin::refusal(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
-        Err(error) => admin::refusal(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+    rpc::call(&cluster.pool, coordinator, UNREADABLE, &request, RPC_TIMEOUT).await.map_err(|error| match error {
+        RpcError::Remote(error) => error,
+        error => unavailable(format_args!("the repair coordinator does not respond: {error}")),
+    })
+}
+
+impl UnreadableScanner {
+    pub(super) fn new(parts: &AdminParts) -> Self {
+        let AdminParts { client, meter, clock, outlook, .. } = parts;
+        Self { client: client.clone(), meter: meter.clone(), clock: clock.clone(), cluster: outlook.clone() }
     }
-}
 
-/// Why a question has no answer.
-enum Question {
-    Wrong(String),
-    Rows(RowError),
-}
-
-fn begin(view: &View, asked: &str) -> Result<Walk, Question> {
-    let (mut after, mut bucket) = (None, None);
-    for (name, value) in form_urlencoded::parse(asked.as_bytes()).filter(|(_, value)| !value.is_empty()) {
-        match &*name {
-            "after" => after = Some(value.parse().map_err(|_| Question::Wrong(format!("after={value} is no place")))?),
-            "bucket" => bucket = Some(value),
-            _ => return Err(Question::Wrong(format!("nobody knows what {name} means"))),
+    /// Scans one page on this node.
+    pub(super) async fn scan(&self, request: UnreadableRequest) -> Result<UnreadablePage> {
+        if self.meter.redundancy().as_of_index.is_none() {
+            return Err(unavailable("the redundancy check has not finished: try again"));
         }
+        let view = self.client.read().await?;
+        let non_empty = |value: Option<String>| value.filter(|value| !value.is_empty());
+        let walk = match (non_empty(request.after), non_empty(request.bucket)) {
+            (Some(after), _) => after.parse().map_err(|_| invalid(format_args!("after: invalid cursor {after}")))?,
+            (None, Some(name)) => Walk::over(Some(bucket::find(&view, &name)?.0)),
+            (None, None) => Walk::over(None),
+        };
+        let (unavailable, clock) = (self.meter.away(), self.clock.clone());
+        // Reading rows may block on files.
+        Ok(tokio::task::spawn_blocking(move || page(&view, &unavailable, walk, &*clock)).await??)
     }
-    if let Some(after) = after {
-        return Ok(after);
-    }
-    let Some(bucket) = bucket else { return Ok(Walk::over(None)) };
-    let name = BucketName::new(&*bucket).map_err(|error| Question::Wrong(error.to_string()))?;
-    let found = query::bucket_by_name(view, &name).map_err(Question::Rows)?;
-    let (id, _) = found.ok_or_else(|| Question::Wrong(format!("there is no bucket {name}")))?;
-    Ok(Walk::over(Some(id)))
 }
 
-fn page(view: &View, away: &Away, mut walk: Walk, clock: &dyn Clock) -> Result<Page, RowError> {
-    let mut page = Page { index: view.index().0, found: Vec::new(), next: None, at_least: away.is_cut_short() };
-    if away.is_nothing() {
+fn page(view: &View, unavailable: &Away, mut walk: Walk, clock: &dyn Clock) -> Result<UnreadablePage, RowError> {
+    let mut page = UnreadablePage { index: view.index().0, truncated: unavailable.is_cut_short(), ..UnreadablePage::default() };
+    if unavailable.is_nothing() {
         return Ok(page);
     }
-    let began = clock.elapsed();
-    let mut named: Option<(BucketId, String)> = None;
+    let (started, mut last_bucket) = (clock.elapsed(), None);
     loop {
         let mut failure = None;
-        let over = walk.step(view, away, STEP_LOOKUPS, &mut |seen| {
-            if seen.standing.is_readable() {
+        let finished = walk.step(view, unavailable, STEP_LOOKUPS, &mut |entry| {
+            if entry.standing.is_readable() {
                 return ControlFlow::Continue(());
             }
-            match bucket_name(view, &mut named, seen.bucket) {
-                Ok(bucket) => page.found.push(told(&seen, bucket)),
+            match bucket_name(view, &mut last_bucket, entry.bucket) {
+                Ok(bucket) => page.versions.push(describe(&entry, bucket)),
                 Err(error) => failure = Some(error),
             }
-            let enough = failure.is_some() || page.found.len() == PAGE_MAX;
-            if enough { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            let stop = failure.is_some() || page.versions.len() == PAGE_MAX;
+            if stop { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
         if let Some(error) = failure {
             return Err(error);
         }
-        if over {
+        if finished {
             return Ok(page);
         }
-        if page.found.len() == PAGE_MAX || clock.elapsed().since(began) >= PAGE_TIME {
+        if page.versions.len() == PAGE_MAX || clock.elapsed().since(started) >= PAGE_TIME {
             page.next = Some(walk.to_string());
             return Ok(page);
         }
     }
 }
 
-/// What a bucket is called. They come one after the other.
-fn bucket_name(rows: &impl RowSource, last: &mut Option<(BucketId, String)>, id: BucketId) -> Result<String, RowError> {
-    if let Some((known, name)) = last
-        && *known == id
+/// The walk visits buckets in order, so caching the last name is enough.
+fn bucket_name(view: &View, last: &mut Option<(BucketId, String)>, id: BucketId) -> Result<String, RowError> {
+    if let Some((cached, name)) = last
+        && *cached == id
     {
         return Ok(name.clone());
     }
-    let name = BucketRow::get(rows, &id)?.map_or_else(|| id.to_string(), |row| row.name.to_string());
+    let name = BucketRow::get(view, &id)?.map_or_else(|| id.to_string(), |row| row.name.to_string());
     *last = Some((id, name.clone()));
     Ok(name)
 }
 
-fn told(seen: &Seen<'_>, bucket: String) -> Unreadable {
-    Unreadable {
+fn describe(entry: &Seen<'_>, bucket: String) -> UnreadableVersion {
+    UnreadableVersion {
         bucket,
-        key: seen.key.as_str().to_owned(),
-        version: names::version_id(seen.version.version, seen.version.null),
-        newest: seen.newest,
-        bytes: seen.bytes,
-        modified: calendar::moment(seen.version.modified),
-        why: if seen.standing == Standing::Lost { "lost" } else { "unreachable" }.to_owned(),
+        key: entry.key.as_str().to_owned(),
+        version: names::version_id(entry.version.version, entry.version.null),
+        latest: entry.newest,
+        bytes: entry.bytes,
+        modified: timestamp(entry.version.modified),
+        reason: if entry.standing == Standing::Lost { "lost" } else { "unreachable" }.to_owned(),
     }
 }

@@ -158,3 +158,50 @@ impl NodeCheck {
         self.address.as_deref().unwrap_or(&self.node)
     }
 }
+
+/// An argument does not identify exactly one node.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FindNodeError {
+    /// No node matches.
+    #[error("there is no node {0}: `cairn node ls` lists them")]
+    Unknown(String),
+    /// Several nodes match.
+    #[error("{0} matches several nodes; use one of the ids {ids}", ids = .1.join(", "))]
+    Ambiguous(String, Vec<String>),
+}
+
+/// Finds a node by a prefix of its id, by its address, or by its S3 endpoint with or without the scheme.
+pub fn find_node<'n>(nodes: &'n [Node], name: &str) -> Result<&'n Node, FindNodeError> {
+    let is_address = |address: &String| address == name || address.split_once("://").is_some_and(|(_, rest)| rest == name);
+    let is_match = |node: &&Node| node.id.starts_with(name) || node.s3.iter().chain(&node.address).any(is_address);
+    let found: Vec<&Node> = nodes.iter().filter(|node| !name.is_empty() && is_match(node)).collect();
+    match found[..] {
+        [] => Err(FindNodeError::Unknown(name.to_owned())),
+        [node] => Ok(node),
+        _ => Err(FindNodeError::Ambiguous(name.to_owned(), found.iter().map(|node| node.id.clone()).collect())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(id: &str, port: u16) -> Node {
+let (address, s3) = (Some(format!("10.0.0.1:{port}")), Some(format!("http://10.0.0.1:{}", port + 1)));
+Node { id: id.to_owned(), address, s3, ..Node::default() }
+    }
+
+    #[test]
+    fn node_is_found_by_id_prefix_address_or_endpoint() {
+        let mut nodes = [node("ab12", 1), node("ab34", 3)];
+        for name in ["ab1", "ab12", "10.0.0.1:1", "10.0.0.1:2", "http://10.0.0.1:2"] {
+            assert_eq!(find_node(&nodes, name).unwrap().id, "ab12", "{name}");
+        }
+        assert!(matches!(find_node(&nodes, "ab"), Err(FindNodeError::Ambiguous(..))));
+        nodes[0].s3 = Some("https://10.0.0.1:2".to_owned());
+        assert_eq!(find_node(&nodes, "10.0.0.1:2").unwrap().id, "ab12", "the scheme is ignored");
+        for unknown in ["", "b12", "10.0.0.1:5", "ab123"] {
+            assert_eq!(find_node(&nodes, unknown).unwrap_err(), FindNodeError::Unknown(unknown.to_owned()));
+        }
+    }
+}

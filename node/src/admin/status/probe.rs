@@ -1,6 +1,6 @@
-//! Direct requests to other nodes, to learn which of them respond now.
+//! Probes other nodes directly, to learn which of them respond now.
 //!
-//! Gossip is not enough for a status: it calls a node alive for seconds after it has died, and for ever if it is in a restart loop.
+//! Gossip is not enough: it reports a node as alive for seconds after it has died, and indefinitely if it is in a restart loop.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,18 +8,14 @@ use std::time::Duration;
 
 use cairn_cluster::greeting::Refusal;
 use cairn_cluster::{CallError, Standing};
-use cairn_core::NodeId;
+use cairn_core::{DriveId, NodeId};
 use futures::future::join_all;
+use cairn_admin_api::api::node::{Liveness, Node};
+use cairn_admin_api::api::status::ClusterStatus;
 
-use crate::admin::Outlook;
-use crate::admin::status::{Node, Status};
 use crate::peers::node_info::{self, Introduction, Whom};
+use crate::peers::view::Outlook;
 
-/// The standing of a node whose process responds, but which is starting or stopping.
-pub const NOT_READY: &str = "not-ready";
-
-/// The standing of a node that gossip calls alive and that does not respond.
-pub const UNREACHABLE: &str = "unreachable";
 
 /// How long a node has to respond. Short enough for a report within three seconds.
 const TIMEOUT: Duration = Duration::from_millis(1500);
@@ -43,7 +39,7 @@ impl From<CallError> for ProbeError {
         Self::Unreachable(match error {
             CallError::Refused(_, Refusal::WrongNode(other)) => return Self::Replaced(other),
             CallError::Refused(_, refusal) => refusal.to_string(),
-            CallError::Unreachable(_, why) | CallError::Lost(_, why) => why.to_string(),
+            CallError::Unreachable(_, reason) | CallError::Lost(_, reason) => reason.to_string(),
             CallError::Resting(..) => "the last connection attempt failed".to_owned(),
             CallError::Late(..) | CallError::Crowded(_) => "the request timed out".to_owned(),
             CallError::Unknown(_) => "it has sent no heartbeat since the reporting node started".to_owned(),
@@ -58,19 +54,19 @@ pub struct Probes(BTreeMap<NodeId, Result<Introduction, ProbeError>>);
 
 impl Probes {
     /// Probes the nodes that gossip calls alive.
-    pub async fn of_alive(outlook: Option<&Outlook>) -> Self {
-        let Some(outlook) = outlook else { return Self::default() };
-        let members = outlook.members.borrow().clone();
-        let probes = members.with(Standing::Alive).map(|member| probe(outlook, member.node, None));
+    pub async fn of_alive(cluster: Option<&Outlook>) -> Self {
+        let Some(cluster) = cluster else { return Self::default() };
+        let members = cluster.members.borrow().clone();
+        let probes = members.with(Standing::Alive).map(|member| probe(cluster, member.node, None));
         Self(join_all(probes).await.into_iter().collect())
     }
 
     /// Probes these nodes, at their last known address if gossip does not call them alive.
-    pub async fn of(outlook: &Outlook, nodes: &[Node]) -> Self {
+    pub async fn of(cluster: &Outlook, nodes: &[Node]) -> Self {
         let probes = nodes.iter().filter_map(|node| {
-            let id = node.id.parse().ok().filter(|id| *id != outlook.me.node)?;
+            let id = node.id.parse().ok().filter(|id| *id != cluster.me.node)?;
             let address = node.address.as_ref().filter(|_| !node.is_alive()).and_then(|address| address.parse().ok());
-            Some(probe(outlook, id, address))
+            Some(probe(cluster, id, address))
         });
         Self(join_all(probes).await.into_iter().collect())
     }
@@ -81,44 +77,52 @@ impl Probes {
     }
 
     /// Why a node cannot be part of a quorum; `None` if it can, or was not probed.
-    pub fn why_down(&self, node: &Node) -> Option<ProbeError> {
+    pub fn down_reason(&self, node: &Node) -> Option<ProbeError> {
         match self.get(node)? {
             Ok(response) => response.without_log.then_some(ProbeError::NoLog),
             Err(error) => Some(error.clone()),
         }
     }
 
-    /// Corrects the standings in a status and what follows from them, and adds the damage that the nodes report.
-    pub fn apply(&self, status: &mut Status) {
+    /// Corrects the liveness of the nodes and the figures derived from it, and adds the damage that the nodes report.
+    pub fn apply(&self, status: &mut ClusterStatus) {
         let mut absent_voters = 0u8;
         for node in &mut status.nodes {
-            let standing = match self.get(node) {
-                Some(Ok(response)) if !response.ready => NOT_READY,
-                Some(Err(_)) if node.is_alive() => UNREACHABLE,
+            let liveness = match self.get(node) {
+                Some(Ok(response)) if !response.ready => Liveness::NotReady,
+                Some(Err(_)) if node.is_alive() => Liveness::Unreachable,
                 _ => continue,
             };
-            absent_voters = absent_voters.saturating_add(u8::from(node.votes && node.is_alive()));
-            standing.clone_into(&mut node.standing);
+            absent_voters = absent_voters.saturating_add(u8::from(node.is_voter && node.is_alive()));
+            node.liveness = liveness;
         }
         let metadata = &mut status.metadata;
         let spent = absent_voters.min(metadata.survives_nodes);
         metadata.survives_nodes -= spent;
         metadata.survives_drives =
             metadata.survives_drives.saturating_sub(spent.saturating_mul(metadata.copies.max(1)));
-        metadata.survives_zones = crate::admin::status::nodes::zones_survived(&status.nodes);
+        metadata.survives_zones = super::nodes::zones_survived(&status.nodes);
         for (id, damaged) in self.0.values().flatten().flat_map(|response| &response.damaged) {
-            status.note_damaged(*id, *damaged);
+            record_damage(status, *id, *damaged);
         }
     }
 }
 
+/// Records how many damaged chunks a drive's node reports for it.
+pub(super) fn record_damage(status: &mut ClusterStatus, drive: DriveId, count: u64) {
+    let id = drive.to_string();
+    if let Some(drive) = status.drives.iter_mut().find(|drive| drive.id == id) {
+        drive.damaged_chunks = count;
+    }
+}
+
 async fn probe(
-    outlook: &Outlook,
+    cluster: &Outlook,
     node: NodeId,
     address: Option<SocketAddr>,
 ) -> (NodeId, Result<Introduction, ProbeError>) {
-    let whom = address.map_or(Whom::from(node), Whom::from);
-    let result = match node_info::ask_within(&outlook.pool, whom, TIMEOUT).await {
+    let target = address.map_or(Whom::from(node), Whom::from);
+    let result = match node_info::ask_within(&cluster.pool, target, TIMEOUT).await {
         // A node lists itself first.
         Ok(response) => match response.nodes.first().map(|first| first.node) {
             Some(other) if other != node => Err(ProbeError::Replaced(other)),

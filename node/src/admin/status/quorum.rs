@@ -1,70 +1,70 @@
 //! The report that a node gives from its local state when it has no quorum: which voters are down, how many are required, and what
 //! to do. It replaces the responses to `status`, `nodes` and `raft`.
 
+use std::time::Duration;
+
 use cairn_core::{Clock, Drives};
 use cairn_metadata::MetadataNode;
 use cairn_repair::Meter;
 use cairn_state_machine::RowError;
-use serde::{Deserialize, Serialize};
+use bytes::Bytes;
+use cairn_admin_api::api::raft::{RaftRole, RaftStatus};
+use cairn_admin_api::api::node::{Liveness, Node};
+use cairn_admin_api::api::quorum::{NoQuorumReport, Quorum};
+use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::{ApiError, ErrorCode};
 
-use crate::admin::Outlook;
-use crate::admin::raft::{self, RaftStatus};
-use crate::admin::status::nodes;
-use crate::admin::status::probe::{NOT_READY, ProbeError, Probes};
-use crate::admin::status::{Drive, Node, Sources, Status};
+use super::probe::{ProbeError, Probes};
+use super::report::{self, Sources};
+use super::{StatusService, nodes};
+use crate::admin::raft;
 use crate::drives::local::OwnDrives;
+use crate::peers::view::Outlook;
 
-/// How many voters a node reaches.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Quorum {
-    /// The number of voters.
-    pub voters: usize,
-    /// How many of them respond and have a usable log, including the reporting node if it votes.
-    pub reachable: usize,
-    /// How many form a majority.
-    pub required: usize,
-    /// The addresses of the other voters.
-    pub down: Vec<String>,
+
+/// How long a read may take before the other voters are probed. With a quorum it takes milliseconds.
+const PROBE_AFTER: Duration = Duration::from_millis(250);
+
+/// The earliest time at which a lost quorum is reported. A voter that has just returned may still fail a probe.
+const REPORT_AFTER: Duration = Duration::from_secs(1);
+
+/// The body of the no-quorum report, or `None` if this node has a quorum.
+pub(in crate::admin) async fn report_if_lost(service: &StatusService) -> Option<Bytes> {
+    let StatusService { node, outlook, drives, own, clock, client, .. } = service;
+    let local = LocalState { node, outlook: outlook.as_ref()?, drives, own, clock: &**clock, ready: true };
+    let lost = async {
+        let earliest = tokio::time::sleep(REPORT_AFTER);
+        tokio::time::sleep(PROBE_AFTER).await;
+        let report = local.report().await;
+        earliest.await;
+        match report {
+            // A majority is reachable, so an election is probably in progress: the read decides.
+            Ok(report) if !report.quorum.is_lost() => std::future::pending().await,
+            report => report,
+        }
+    };
+    let read = tokio::select! {
+        biased;
+        read = client.read() => read.map(drop).map_err(|_| None),
+        report = lost => Err(Some(report)),
+    };
+    let report = match read.err()? {
+        Some(report) => report,
+        None => local.report().await,
+    };
+    Some(report_body(report))
 }
 
-impl Quorum {
-    /// Whether too few voters are reachable. If not, they may still fail to elect a leader.
-    pub fn is_lost(&self) -> bool {
-        self.reachable < self.required
-    }
-
-    /// The counts as a clause.
-    pub fn summary(&self) -> String {
-        let Self { voters, reachable, required, .. } = self;
-        let verb = |count: &usize| if *count == 1 { "is" } else { "are" };
-        let leader = if self.is_lost() { "" } else { ", but no leader responds" };
-        format!(
-            "{reachable} of {voters} voters {} reachable, {required} {} required{leader}",
-            verb(reachable),
-            verb(required)
-        )
-    }
-}
-
-/// What a node without a quorum knows.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct NoQuorumReport {
-    /// The report in one line, where every failed admin request has its message.
-    pub error: String,
-    /// Which node reports, and that its state may be stale.
-    pub stale: String,
-    /// The voters.
-    pub quorum: Quorum,
-    /// Why each voter that is down counts as down.
-    pub reasons: Vec<String>,
-    /// What to do.
-    pub remedies: Vec<String>,
-    /// The nodes, as of the last applied entry.
-    pub nodes: Vec<Node>,
-    /// The drives, as of the last applied entry.
-    pub drives: Vec<Drive>,
-    /// The reporting node's view of Raft.
-    pub raft: RaftStatus,
+/// The body of a 503 response that reports a lost quorum.
+pub fn report_body(report: Result<NoQuorumReport, RowError>) -> Bytes {
+    let body = match report {
+        Ok(report) => serde_json::to_vec_pretty(&report),
+        Err(error) => {
+            let message = format!("no quorum, and the local metadata cannot be read: {error}");
+            serde_json::to_vec_pretty(&ApiError::unavailable(message))
+        }
+    };
+    body.expect("the report has a JSON form").into()
 }
 
 /// The parts of a node that work without a quorum.
@@ -90,22 +90,23 @@ impl LocalState<'_> {
         let mut status = self.stale_status()?;
         let probes = Probes::of(self.outlook, &status.nodes).await;
         probes.apply(&mut status);
-        let Status { mut nodes, mut drives, metadata, .. } = status;
+        let ClusterStatus { mut nodes, mut drives, metadata, .. } = status;
         let me = self.outlook.me.node.to_string();
         for node in &mut nodes {
-            node.leads = false;
+            node.is_leader = false;
             if node.id == me && !self.ready {
-                NOT_READY.clone_into(&mut node.standing);
+                node.liveness = Liveness::NotReady;
             }
             // What is known about the drives of other nodes is only whether their node responds.
             for drive in drives.iter_mut().filter(|drive| drive.node == node.id && node.id != me) {
                 let is_down = probes.get(node).is_some_and(Result::is_err);
                 drive.problem = is_down.then(|| format!("node {} is unreachable", node.name()));
                 drive.available_bytes = None;
+drive.out_of_space = false;
             }
         }
-        let voters = nodes.iter().filter(|node| node.votes);
-        let down: Vec<_> = voters.clone().filter_map(|node| Some((node, probes.why_down(node)?))).collect();
+        let voters = nodes.iter().filter(|node| node.is_voter);
+        let down: Vec<_> = voters.clone().filter_map(|node| Some((node, probes.down_reason(node)?))).collect();
         let is_wiped = |error: &ProbeError| matches!(error, ProbeError::Replaced(other) if nodes.iter().all(|node| node.id != other.to_string()));
         let reason = |(node, error): &(&Node, ProbeError)| match is_wiped(error) {
             true => format!("{} now runs a new node with empty drives, which has no vote", node.name()),
@@ -123,14 +124,15 @@ impl LocalState<'_> {
         let mut advice: Vec<String> = without_log.map(|(node, _)| check_drives(node)).collect();
         advice.extend(remedies(&quorum, down.iter().any(|(_, error)| is_wiped(error))));
         Ok(NoQuorumReport {
-            error: format!("no quorum: {}{list}; run `cairn status`", quorum.summary()),
+            code: ErrorCode::NoQuorum,
+message: format!("no quorum: {}{list}; run `cairn status`", quorum.summary()),
             stale: format!(
                 "This report is from the local state of node {name} at log index {} and may be stale.",
                 metadata.applied_index
             ),
             reasons: down.iter().map(reason).collect(),
             remedies: advice,
-            raft: raft::look(self.node).without_leader(),
+            raft: without_leader(raft::status(self.node)),
             quorum,
             nodes,
             drives,
@@ -138,9 +140,9 @@ impl LocalState<'_> {
     }
 
     /// A status from the local rows. Only its nodes, drives and metadata mean anything.
-    fn stale_status(&self) -> Result<Status, RowError> {
+    fn stale_status(&self) -> Result<ClusterStatus, RowError> {
         let rows = self.node.local_rows();
-        let (metadata, nodes) = nodes::look(&rows, &self.node.status(), Some(self.outlook))?;
+        let (metadata, nodes) = nodes::read(&rows, &self.node.status(), Some(self.outlook))?;
         let sources = Sources {
             drives: self.drives,
             open: &self.own.opened(),
@@ -152,8 +154,17 @@ impl LocalState<'_> {
             nodes,
             wall: self.clock.wall(),
         };
-        crate::admin::status::gather(&rows, &sources)
+        report::build(&rows, &sources)
     }
+}
+
+/// A node keeps naming the last leader after the quorum is lost.
+fn without_leader(mut status: RaftStatus) -> RaftStatus {
+    status.leader = None;
+    for member in status.members.iter_mut().filter(|member| member.role == RaftRole::Leader) {
+        member.role = RaftRole::Voter;
+    }
+    status
 }
 
 fn check_drives(node: &Node) -> String {

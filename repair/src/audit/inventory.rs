@@ -1,8 +1,8 @@
-//! What drives hold, beside what the rows at one index name there.
-//!
-//! The rows are read first and their view is held, so what they name was durable before and is not collected meanwhile
-//! (invariants 4 and 7): what is missing is missing. What no row names may have been written since; it is looked for once
-//! more in newer rows. A range of names that agrees costs a drive one hash; only where it does not agree are names read.
+//! Compares the chunks on the drives with those that one view of the metadata references.
+//! 
+//! The view is held throughout, so every chunk that it references was durable beforehand and cannot be collected (invariants 4
+//! and 7): a chunk that is not found is really missing. An unreferenced chunk may have been written since, so it is checked again
+//! in a newer view. A range of chunks is listed only if its digest differs from the expected one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -10,98 +10,123 @@ use std::time::Duration;
 
 use cairn_core::chunk_store::RangeDigester;
 use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, StripeId, WriteId};
-use cairn_repair::quarantine::Quarantine;
 use cairn_state_machine::row::{Row, Table, table_end};
 use cairn_state_machine::rows::garbage::GarbageRow;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{RowError, RowSource};
 use futures::future::join_all;
 
-use crate::admin::audit::{Imbalance, Inventory};
+use crate::quarantine::Quarantine;
 
-/// How many stripes are compared at a time, and chunks listed.
+
+/// The number of stripes compared, and of chunks listed, at a time.
 const PAGE: usize = 1024;
 
-/// How long a drive may take for one answer.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The timeout for a drive's response.
+const DRIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How many chunks that no row names are looked for once more, and how many that are missing are told by name.
+/// The most unreferenced chunks that are checked again, and the most missing chunks that are reported by name.
 const NAMES_MAX: usize = 10_000;
 
-/// Drives that are compared.
+/// The chunks on one drive, compared with the metadata.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Inventory {
+    /// Referenced chunks that the drive has.
+    pub present: u64,
+    /// Referenced chunks that the drive lacks.
+    pub missing: u64,
+    /// Chunks that await garbage collection.
+    pub garbage: u64,
+    /// Chunks of writes that are in progress or have failed.
+    pub unreferenced: u64,
+    /// Unreferenced chunks that are quarantined.
+    pub quarantined: u64,
+    /// Why the comparison could not be completed.
+    pub problem: Option<String>,
+}
+
+/// The result of a comparison.
+#[derive(Debug, Default)]
+pub struct Comparison {
+    /// The counts for each drive.
+    pub drives: BTreeMap<DriveId, Inventory>,
+    /// The first missing chunks.
+    pub missing: Vec<(DriveId, ChunkName)>,
+}
+
+/// A comparison in progress.
 #[derive(Debug)]
-pub(super) struct Comparison<'a> {
+pub(super) struct Comparer<'a> {
     drives: &'a Drives,
-    found: BTreeMap<DriveId, Inventory>,
+    inventories: BTreeMap<DriveId, Inventory>,
     garbage: BTreeSet<(DriveId, ChunkName)>,
-    unnamed: BTreeSet<(DriveId, ChunkName)>,
+    unreferenced: BTreeSet<(DriveId, ChunkName)>,
     quarantine: BTreeMap<DriveId, Quarantine>,
     missing: Vec<(DriveId, ChunkName)>,
     after: Option<StripeId>,
 }
 
-/// Names behind one, up to and including another; from the beginning and to the end without them.
+/// The names in `(after, until]`. `None` is unbounded.
 #[derive(Debug, Clone, Copy)]
 struct Range {
     after: Option<ChunkName>,
     until: Option<ChunkName>,
 }
 
-impl<'a> Comparison<'a> {
-    /// Begins to compare these drives.
-    pub(super) fn begin(
+impl<'a> Comparer<'a> {
+    pub(super) fn new(
         rows: &impl RowSource,
         drives: &'a Drives,
-        which: impl Iterator<Item = DriveId>,
+        selected: impl Iterator<Item = DriveId>,
     ) -> Result<Self, RowError> {
         Ok(Self {
             drives,
-            found: which.map(|drive| (drive, Inventory::default())).collect(),
+            inventories: selected.map(|drive| (drive, Inventory::default())).collect(),
             garbage: garbage(rows)?,
-            unnamed: BTreeSet::new(),
+            unreferenced: BTreeSet::new(),
             quarantine: BTreeMap::new(),
             missing: Vec::new(),
             after: None,
         })
     }
 
-    /// Compares the chunks of the next stripes; how many, and whether there are more.
+    /// Compares the next page of stripes. Returns their number, and whether there are more.
     pub(super) async fn step(&mut self, rows: &impl RowSource) -> Result<(usize, bool), RowError> {
         let page = stripes(rows, self.after)?;
         let last = page.last().map(|(id, _)| *id);
         let until = last.filter(|_| page.len() == PAGE);
         let range = Range { after: self.after.map(last_name), until: until.map(last_name) };
-        let mut named: BTreeMap<DriveId, BTreeSet<ChunkName>> = BTreeMap::new();
+        let mut referenced: BTreeMap<DriveId, BTreeSet<ChunkName>> = BTreeMap::new();
         for (stripe, row) in &page {
             for (position, placed) in (0u8..).zip(&row.positions) {
                 let name = ChunkName { stripe: *stripe, position, write: placed.write };
-                named.entry(placed.drive).or_default().insert(name);
+                referenced.entry(placed.drive).or_default().insert(name);
             }
         }
-        let asked = self.found.iter().filter(|(_, inventory)| inventory.problem.is_none()).map(|(&drive, _)| {
-            let expected = named.remove(&drive).unwrap_or_default();
+        let requests = self.inventories.iter().filter(|(_, inventory)| inventory.problem.is_none()).map(|(&drive, _)| {
+            let expected = referenced.remove(&drive).unwrap_or_default();
             let drives = self.drives;
             async move {
                 let count = expected.len() as u64;
                 (drive, count, compare(drives, drive, range, expected).await)
             }
         });
-        for (drive, expected, answer) in join_all(asked.collect::<Vec<_>>()).await {
-            let inventory = self.found.entry(drive).or_default();
-            match answer {
+        for (drive, expected, response) in join_all(requests.collect::<Vec<_>>()).await {
+            let inventory = self.inventories.entry(drive).or_default();
+            match response {
                 Ok((missing, others)) => {
                     inventory.present += expected - missing.len() as u64;
                     inventory.missing += missing.len() as u64;
-                    let room = NAMES_MAX.saturating_sub(self.missing.len());
-                    self.missing.extend(missing.into_iter().take(room).map(|name| (drive, name)));
+                    let capacity = NAMES_MAX.saturating_sub(self.missing.len());
+                    self.missing.extend(missing.into_iter().take(capacity).map(|name| (drive, name)));
                     for name in others {
                         if self.garbage.contains(&(drive, name)) {
                             inventory.garbage += 1;
                         } else {
-                            inventory.unnamed += 1;
+                            inventory.unreferenced += 1;
                             self.quarantine.entry(drive).or_default().count(rows, name.write, 0)?;
-                            if self.unnamed.len() < NAMES_MAX {
-                                self.unnamed.insert((drive, name));
+                            if self.unreferenced.len() < NAMES_MAX {
+                                self.unreferenced.insert((drive, name));
                             }
                         }
                     }
@@ -113,35 +138,29 @@ impl<'a> Comparison<'a> {
         Ok((page.len(), until.is_some()))
     }
 
-    /// What each drive holds, and what it should hold and does not. `newer` knows what was committed meanwhile.
+    /// Checks the unreferenced chunks again in a newer view, and returns the result.
     pub(super) fn finish(
         mut self,
         newer: &impl RowSource,
-    ) -> Result<(BTreeMap<DriveId, Inventory>, Vec<Imbalance>), RowError> {
+    ) -> Result<Comparison, RowError> {
         let garbage = garbage(newer)?;
-        for (drive, name) in &self.unnamed {
+        for (drive, name) in &self.unreferenced {
             let row = StripeRow::get(newer, &name.stripe)?;
             let placed = row.and_then(|row| row.positions.get(usize::from(name.position)).copied());
-            let named = placed.is_some_and(|placed| (placed.drive, placed.write) == (*drive, name.write));
-            if named || garbage.contains(&(*drive, *name)) {
-                self.found.entry(*drive).or_default().unnamed -= 1;
+            let referenced = placed.is_some_and(|placed| (placed.drive, placed.write) == (*drive, name.write));
+            if referenced || garbage.contains(&(*drive, *name)) {
+                self.inventories.entry(*drive).or_default().unreferenced -= 1;
             }
         }
         for (drive, quarantine) in &mut self.quarantine {
             quarantine.recheck(newer)?;
-            self.found.entry(*drive).or_default().quarantined = quarantine.chunks();
+            self.inventories.entry(*drive).or_default().quarantined = quarantine.chunks();
         }
-        let told = self.missing.iter().map(|(drive, name)| Imbalance {
-            of: format!("chunk {name}"),
-            kept: format!("on drive {drive}"),
-            counted: "not there".to_owned(),
-        });
-        let told = told.collect();
-        Ok((self.found, told))
+        Ok(Comparison { drives: self.inventories, missing: self.missing })
     }
 }
 
-/// What of the names is not there, and what else is.
+/// Returns the expected chunks that are missing, and the chunks that were not expected.
 async fn compare(
     drives: &Drives,
     drive: DriveId,
@@ -151,12 +170,12 @@ async fn compare(
     let store = drives.get(drive)?;
     let mut digester = RangeDigester::default();
     expected.iter().for_each(|name| digester.add(name));
-    if within(&*store, store.digest(range.after, range.until)).await? == digester.finish() {
+    if with_timeout(&*store, store.digest(range.after, range.until)).await? == digester.finish() {
         return Ok((BTreeSet::new(), Vec::new()));
     }
     let (mut others, mut after) = (Vec::new(), range.after);
     loop {
-        let page = within(&*store, store.list(after, PAGE)).await?;
+        let page = with_timeout(&*store, store.list(after, PAGE)).await?;
         let inside = page.iter().take_while(|stat| range.until.is_none_or(|until| stat.name <= until));
         others.extend(inside.map(|stat| stat.name).filter(|name| !expected.remove(name)));
         after = page.last().map(|stat| stat.name);
@@ -166,12 +185,12 @@ async fn compare(
     }
 }
 
-async fn within<T>(
+async fn with_timeout<T>(
     store: &dyn ChunkStore,
-    answer: impl Future<Output = Result<T, ChunkError>>,
+    response: impl Future<Output = Result<T, ChunkError>>,
 ) -> Result<T, ChunkError> {
-    let late = |_| Err(ChunkError::Unavailable(store.drive(), "it takes too long for an answer".into()));
-    tokio::time::timeout(PATIENCE, answer).await.unwrap_or_else(late)
+    let timed_out = |_| Err(ChunkError::Unavailable(store.drive(), "the request timed out".into()));
+    tokio::time::timeout(DRIVE_TIMEOUT, response).await.unwrap_or_else(timed_out)
 }
 
 fn stripes(rows: &impl RowSource, after: Option<StripeId>) -> Result<Vec<(StripeId, StripeRow)>, RowError> {
@@ -191,7 +210,7 @@ fn stripes(rows: &impl RowSource, after: Option<StripeId>) -> Result<Vec<(Stripe
     failure.map_or(Ok(page), Err)
 }
 
-/// Held in memory whole: it is bounded by what one collection interval deletes.
+/// The set fits in memory: it is bounded by the deletions of one garbage collection interval.
 fn garbage(rows: &impl RowSource) -> Result<BTreeSet<(DriveId, ChunkName)>, RowError> {
     let mut names = BTreeSet::new();
     GarbageRow::scan(rows, &[Table::Garbage as u8], |key, row| {

@@ -1,0 +1,81 @@
+//! The error of a handler, and the one place where the engine's errors are given API error codes.
+
+use core::fmt::Display;
+
+use cairn_admin_api::ApiError;
+use cairn_admin_api::api::node::FindNodeError;
+use cairn_metadata::{ChangeError, Client, LogReadError, ProposeError, ReadError};
+use cairn_repair::error::RepairError;
+use cairn_state_machine::{Operation, Outcome, Refusal, RowError};
+use serde::{Deserialize, Serialize};
+
+use crate::drives::names::FindDriveError;
+
+/// An [`ApiError`] to which the engine's errors convert.
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+#[error(transparent)]
+pub struct AdminError(pub ApiError);
+
+pub(super) type Result<T, E = AdminError> = core::result::Result<T, E>;
+
+pub(super) fn invalid(message: impl Display) -> AdminError {
+    AdminError(ApiError::invalid(message))
+}
+
+pub(super) fn not_found(message: impl Display) -> AdminError {
+    AdminError(ApiError::not_found(message))
+}
+
+pub(super) fn conflict(message: impl Display) -> AdminError {
+    AdminError(ApiError::conflict(message))
+}
+
+pub(super) fn unavailable(message: impl Display) -> AdminError {
+    AdminError(ApiError::unavailable(message))
+}
+
+macro_rules! convert {
+    ($($source:ty => $constructor:ident,)*) => {$(
+        impl From<$source> for AdminError {
+            fn from(error: $source) -> Self {
+                $constructor(error)
+            }
+        }
+    )*};
+}
+
+convert! {
+    FindNodeError => not_found,
+    Refusal => conflict,
+    LogReadError => unavailable,
+    ProposeError => unavailable,
+    ReadError => unavailable,
+    RepairError => unavailable,
+    RowError => unavailable,
+    tokio::task::JoinError => unavailable,
+}
+
+impl From<FindDriveError> for AdminError {
+    fn from(error: FindDriveError) -> Self {
+        match error {
+            FindDriveError::Unknown(_) => not_found(error),
+            FindDriveError::Ambiguous { .. } => invalid(error),
+        }
+    }
+}
+
+impl From<ChangeError> for AdminError {
+    fn from(error: ChangeError) -> Self {
+        if matches!(error, ChangeError::Refused(_)) { conflict(error) } else { unavailable(error) }
+    }
+}
+
+/// Proposes operations. If the state machine refuses any, the first refusal becomes a conflict error.
+pub(super) async fn commit(client: &Client, operations: Vec<Operation>) -> Result<()> {
+    for outcome in client.propose(operations).await? {
+        if let Outcome::Refused(refusal) = outcome {
+            return Err(refusal.into());
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,230 @@
+//! Checks whether a node can be stopped without an outage.
+//!
+//! Nodes that are down or still catching up count as stopped too, so a rolling restart can proceed whenever the check passes.
+//!
+//! ```text
+//! remaining voters                 >= a majority             otherwise the quorum is lost
+//! drives that each node writes to  >= what STANDARD needs    otherwise that node refuses writes
+//! remaining chunks of each stripe  >= k                      otherwise data is unreadable
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use cairn_cluster::Standing;
+use cairn_core::{DriveId, Drives, Geometry, NodeId};
+use cairn_metadata::View;
+use cairn_repair::census::drive_states;
+use cairn_state_machine::row::{Row, Table, table_end};
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::topology::DriveState;
+use cairn_state_machine::{RowError, RowSource};
+use futures::future::join_all;
+use cairn_admin_api::api::node::{CanStop, CanStopRequest, Node, find_node};
+
+use crate::admin::error::Result;
+use crate::admin::status::StatusService;
+use crate::drives::names::Names;
+use crate::format::counted;
+use crate::peers::node_info;
+use crate::peers::view::Outlook;
+
+
+/// The number of stripes that one blocking task examines, in a few milliseconds.
+const STEP_STRIPES: usize = 4096;
+
+/// The nodes that are ready, with the drives that each writes to, if it reports them.
+type ReadyNodes = BTreeMap<NodeId, Option<BTreeSet<DriveId>>>;
+
+pub(in crate::admin) async fn check(service: Arc<StatusService>, request: CanStopRequest) -> Result<CanStop> {
+    let status = service.cluster().await?;
+    let node = find_node(&status.nodes, &request.node)?;
+    let verdict = |reasons: Vec<String>| CanStop { node: node.id.clone(), name: node.name().to_owned(), safe: reasons.is_empty(), reasons };
+    let Some(cluster) = &service.outlook else {
+        return Ok(verdict(vec!["it is the only node: nothing is served while it is stopped".to_owned()]));
+    };
+    let id = super::id_of(node)?;
+    let present = ready_nodes(cluster, &service.drives, &status.nodes, id).await;
+    let ready: BTreeSet<NodeId> = present.keys().copied().collect();
+    let mut reasons = voters(&status.nodes, &ready, node);
+    let view = service.client.read().await?;
+    let states = drive_states(&view)?;
+    let stays = |owner: &NodeId| *owner != id && ready.contains(owner);
+    let unavailable: BTreeSet<DriveId> = states
+        .iter()
+        .filter(|(_, row)| row.state == DriveState::Lost || !stays(&row.node))
+        .map(|(id, _)| *id)
+        .collect();
+    let left = states.iter().filter(|(id, row)| row.state == DriveState::Active && !unavailable.contains(id));
+    let left: BTreeSet<DriveId> = left.map(|(id, _)| *id).collect();
+    if let Some(standard) = ProfileRow::get(&view, &ProfileId::STANDARD)? {
+        let names = Names::read(&view)?;
+        reasons.extend(writers(standard.geometry, &left, &present).iter().map(|reason| names.in_text(reason)));
+    }
+    let unreadable = count_unreadable(view, unavailable).await?;
+    if unreadable > 0 {
+        reasons.push(format!("{unreadable} stripes could not be read without its drives"));
+    }
+    if status.data.chunks_missing > 0 {
+        reasons.push(format!("{} chunks are missing and not rebuilt yet", status.data.chunks_missing));
+    }
+    Ok(verdict(reasons))
+}
+
+/// The other nodes that report being ready. A node that has just started is not ready until it has caught up.
+async fn ready_nodes(cluster: &Outlook, drives: &Drives, nodes: &[Node], stopping: NodeId) -> ReadyNodes {
+    let members = cluster.members.borrow().clone();
+    let others = nodes.iter().filter_map(|node| node.id.parse::<NodeId>().ok()).filter(|node| *node != stopping);
+    let probes = others.map(async |node| {
+        if node == cluster.me.node {
+            return Some((node, Some(drives.writable())));
+        }
+        if members.standing(node) != Standing::Alive {
+            return None;
+        }
+        let info = node_info::ask(&cluster.pool, node).await.ok()?;
+        info.ready.then_some((node, info.writes_to))
+    });
+    join_all(probes).await.into_iter().flatten().collect()
+}
+
+/// The reasons reasons a remaining node could not write.
+fn writers(geometry: Geometry, left: &BTreeSet<DriveId>, present: &ReadyNodes) -> Vec<String> {
+    if geometry.fit(left.len()).is_none() {
+        return vec![format!("{} would be left, and data of {geometry} needs more", counted(left.len(), "drive"))];
+    }
+    let short = present.iter().filter_map(|(node, writes_to)| {
+        let reached = writes_to.as_ref()?.intersection(left).count();
+        geometry.fit(reached).is_none().then(|| {
+            format!(
+                "node {node} writes to {reached} of the {} drives that would be left, and that is too few",
+                left.len()
+            )
+        })
+    });
+    short.collect()
+}
+
+fn voters(nodes: &[Node], ready: &BTreeSet<NodeId>, stopping: &Node) -> Vec<String> {
+    let voters: Vec<&Node> = nodes.iter().filter(|node| node.is_voter).collect();
+    let is_ready = |node: &&&Node| node.id.parse().is_ok_and(|id| ready.contains(&id));
+    let left = voters.iter().filter(|node| node.id != stopping.id).filter(is_ready).count();
+    let majority = voters.len() / 2 + 1;
+    if left >= majority {
+        return Vec::new();
+    }
+    let down: Vec<&str> =
+        nodes.iter().filter(|node| node.id != stopping.id && !is_ready(&node)).map(Node::name).collect();
+    let because =
+        if down.is_empty() { String::new() } else { format!("; down or still starting: {}", down.join(", ")) };
+    vec![format!(
+        "{left} of {} voters would be left, and a quorum needs {majority}{because}",
+        voters.len()
+    )]
+}
+
+/// Counts the stripes that would have more than m chunks unavailable without these drives.
+async fn count_unreadable(view: View, unavailable: BTreeSet<DriveId>) -> Result<u64, RowError> {
+    let (mut from, mut unreadable) = (vec![Table::Stripe as u8], 0);
+    loop {
+        let (rows, lost) = (view.clone(), unavailable.clone());
+        // Reading rows may block on files.
+        let step = tokio::task::spawn_blocking(move || step(&rows, &from, &lost)).await;
+        let (more, next) = step.map_err(|error| RowError::Storage(Box::new(error)))??;
+        unreadable += more;
+        match next {
+            Some(next) => from = next,
+            None => return Ok(unreadable),
+        }
+    }
+}
+
+fn step(rows: &impl RowSource, from: &[u8], unavailable: &BTreeSet<DriveId>) -> Result<(u64, Option<Vec<u8>>), RowError> {
+    let (mut seen, mut unreadable, mut next, mut failure) = (0, 0, None, None);
+    rows.scan(from, Some(&table_end(Table::Stripe)), &mut |key, value| {
+        if seen == STEP_STRIPES {
+            next = Some(key.to_vec());
+            return ControlFlow::Break(());
+        }
+        seen += 1;
+        match StripeRow::decode(key, value) {
+            Ok(row) => {
+                let lost = row.positions.iter().filter(|placed| unavailable.contains(&placed.drive)).count();
+                unreadable += u64::from(lost > row.shape.geometry.m());
+                ControlFlow::Continue(())
+            }
+            Err(error) => {
+                failure = Some(error);
+                ControlFlow::Break(())
+            }
+        }
+    })?;
+    failure.map_or(Ok((unreadable, next)), Err)
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::{SessionId, StripeId, StripeShape, WriteId};
+    use cairn_state_machine::MapRows;
+    use cairn_state_machine::rows::stripe::PlacedChunk;
+
+    use super::*;
+
+    #[test]
+    fn counts_stripes_that_would_lose_more_than_m_chunks() {
+        let mut rows = MapRows::default();
+        let count = STEP_STRIPES as u64 + 10;
+        for counter in 0..count {
+            let write = WriteId { session: SessionId(1), counter };
+            // Every other stripe has two of its chunks on drives 0 and 1.
+            let first = counter % 2;
+            let positions = (first..first + 3).map(|drive| PlacedChunk { drive: DriveId(drive), write }).collect();
+            let shape = StripeShape { geometry: Geometry::new(2, 1).unwrap(), chunk_bytes: 6400, block_bytes: 4096 };
+            rows.apply([(
+                StripeRow::key(&StripeId(write)),
+                Some(StripeRow { shape, positions, profile: None }.encode()),
+            )]);
+        }
+        let mut total = 0;
+        let mut from = vec![Table::Stripe as u8];
+        loop {
+            let (unreadable, next) = step(&rows, &from, &[DriveId(0), DriveId(1)].into()).unwrap();
+            total += unreadable;
+            let Some(next) = next else { break };
+            from = next;
+        }
+        assert_eq!(total, count / 2);
+    }
+
+    fn node(id: u64, is_voter: bool) -> Node {
+        Node { id: NodeId(id).to_string(), member: Some(id), is_voter, ..Node::default() }
+    }
+
+    #[test]
+    fn majority_of_voters_must_remain() {
+        let nodes: Vec<Node> = (1..=4).map(|id| node(id, id <= 3)).collect();
+        let ready = |ids: &[u64]| ids.iter().map(|id| NodeId(*id)).collect::<BTreeSet<_>>();
+        assert_eq!(voters(&nodes, &ready(&[2, 3, 4]), &nodes[0]), Vec::<String>::new());
+        assert_eq!(voters(&nodes, &ready(&[1, 2, 3]), &nodes[3]), Vec::<String>::new());
+        let reasons = voters(&nodes, &ready(&[2, 4]), &nodes[0]);
+        assert!(reasons[0].starts_with("1 of 3 voters") && reasons[0].contains(&NodeId(3).to_string()), "{reasons:?}");
+    }
+
+    #[test]
+    fn every_remaining_node_must_reach_enough_drives() {
+        let (geometry, drives) =
+            (Geometry::new(2, 1).unwrap(), |ids: &[u64]| ids.iter().copied().map(DriveId).collect());
+        let present = |second: Option<&[u64]>| {
+            ReadyNodes::from([(NodeId(1), Some(drives(&[1, 2, 3]))), (NodeId(2), second.map(drives))])
+        };
+        let left = drives(&[1, 2]);
+        assert_eq!(writers(geometry, &left, &present(Some(&[1, 2, 3]))), Vec::<String>::new());
+        assert_eq!(writers(geometry, &left, &present(None)), Vec::<String>::new(), "the node does not report its drives");
+        let reasons = writers(geometry, &left, &present(Some(&[2, 3])));
+        assert!(reasons.len() == 1 && reasons[0].contains("1 of the 2 drives"), "{reasons:?}");
+        let reasons = writers(geometry, &drives(&[1]), &present(None));
+        assert!(reasons.len() == 1 && reasons[0].starts_with("1 drive would be left"), "{reasons:?}");
+    }
+}

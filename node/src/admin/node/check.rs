@@ -1,0 +1,73 @@
+//! Probes every node for `cairn doctor`: its release, clock, TLS mode, certificates and S3 endpoint.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_admin_api::Empty;
+use cairn_admin_api::api::node::{Node, NodeCheck, PeerTls};
+use cairn_cluster::Privacy;
+use cairn_core::{Clock, NodeId};
+use futures::future::join_all;
+use tokio::net::TcpStream;
+
+use super::NodeDirectory;
+use crate::admin::error::Result;
+use crate::admin::status::probe::{ProbeError};
+use crate::peers::view::Outlook;
+use crate::peers::certificates::Certificates;
+use crate::peers::node_info;
+
+/// The timeout for connecting to an S3 endpoint.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(in crate::admin) async fn check_all(
+    (nodes, certificates, clock): (Arc<NodeDirectory>, Certificates, Arc<dyn Clock>),
+    _: Empty,
+) -> Result<Vec<NodeCheck>> {
+    let list = nodes.list().await?;
+    Ok(join_all(list.iter().map(|node| check(nodes.cluster.as_ref(), &certificates, node, &*clock))).await)
+}
+
+async fn check(cluster: Option<&Outlook>, certificates: &Certificates, node: &Node, clock: &dyn Clock) -> NodeCheck {
+    let mut check = NodeCheck { node: node.id.clone(), address: node.address.clone(), ..NodeCheck::default() };
+    let other = cluster.zip(node.id.parse::<NodeId>().ok()).filter(|(cluster, id)| *id != cluster.me.node);
+    if let Some((cluster, id)) = other {
+        let sent_ms = clock.wall().as_millis();
+        let info = match node_info::ask(&cluster.pool, id).await {
+            Ok(info) => info,
+            Err(error) => return NodeCheck { problem: Some(ProbeError::from(error).to_string()), ..check },
+        };
+        // The node read its clock at some point between the request and the response.
+        let local_ms = sent_ms.midpoint(clock.wall().as_millis());
+        check.clock_offset_ms = (info.wall_ms > 0).then(|| info.wall_ms.cast_signed() - local_ms.cast_signed());
+        check.tls = Some(peer_tls(info.privacy));
+        check.certificates = info.certificates.into();
+        check.version = Some(info.version).filter(|version| !version.is_empty());
+    } else {
+        check.clock_offset_ms = Some(0);
+        check.tls = cluster.map(|cluster| peer_tls(cluster.pool.privacy()));
+        check.certificates = certificates.ends().into();
+        check.version = Some(env!("CARGO_PKG_VERSION").to_owned());
+    }
+    if let Some(address) = cluster.and(node.s3.as_deref()).and_then(socket_address) {
+        check.s3_problem = match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+            Ok(Ok(_)) => None,
+            Ok(Err(error)) => Some(format!("{address}: {error}")),
+            Err(_) => Some(format!("{address}: timed out after {CONNECT_TIMEOUT:?}")),
+        };
+    }
+    check
+}
+
+fn socket_address(endpoint: &str) -> Option<SocketAddr> {
+    endpoint.split_once("://")?.1.parse().ok()
+}
+
+fn peer_tls(privacy: Privacy) -> PeerTls {
+    match privacy {
+        Privacy::Open => PeerTls::Never,
+        Privacy::Mixed => PeerTls::Mixed,
+        Privacy::Sealed => PeerTls::Always,
+    }
+}

@@ -1,0 +1,74 @@
+//! Removes a permanently failed node once nothing depends on it.
+//!
+//! ```text
+//! node is down -> declare its drives lost -> wait for the rebuild -> remove its Raft members -> remove the node
+//! ```
+//! Each step is an operation in the log, so the request can be repeated at any point. The state machine refuses to remove a node
+//! while its drives have chunks (invariant 6). The drives stay recorded as removed, so that a node that reappears with old data is
+//! rejected.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use cairn_admin_api::api::node::{NodeRemoval, RemoveNodeRequest};
+use cairn_core::NodeId;
+use cairn_repair::census::drive_states;
+use cairn_state_machine::row::{Row, Table};
+use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState, NodeRow, VoterRow};
+use cairn_state_machine::{Operation, RowError, RowSource};
+
+use super::NodeDirectory;
+use crate::admin::error::{Result, commit, conflict, unavailable};
+
+/// Performs as many steps as are possible now. A refusal is reported as unavailable, because a retry may succeed.
+pub(in crate::admin) async fn remove(nodes: Arc<NodeDirectory>, request: RemoveNodeRequest) -> Result<NodeRemoval> {
+    let (id, node) = nodes.find(&request.node).await?;
+    let (client, name) = (&nodes.client, node.name().to_owned());
+    if nodes.cluster.is_none() {
+        return Err(conflict("it is the only node"));
+    }
+    if node.is_alive() {
+        return Err(conflict(format_args!("node {name} is alive: stop it before removing it")));
+    }
+    let view = client.read().await?;
+    let mut drives = drive_states(&view)?;
+    drives.retain(|_, row| row.node == id && row.state != DriveState::Removed);
+    let in_use = drives.iter().filter(|(_, row)| row.state != DriveState::Lost);
+    let declare_lost: Vec<_> =
+        in_use.map(|(&drive, row)| Operation::SetDriveState { drive, from: row.state, to: DriveState::Lost }).collect();
+    if !declare_lost.is_empty() {
+        if !request.gone {
+            return Err(conflict(format_args!(
+                "the drives of node {name} have not been declared lost yet: wait for the grace period to end, or use --gone"
+            )));
+        }
+        commit(client, declare_lost).await.map_err(unavailable)?;
+    }
+    let mut chunks_left = 0;
+    for drive in drives.keys() {
+        chunks_left += DriveLedgerRow::get(&view, drive)?.map_or(0, |ledger| ledger.chunks);
+    }
+    if chunks_left == 0 {
+        for member in members(&view, id)? {
+            client.dismiss(member).await.map_err(unavailable)?;
+        }
+        drop(view);
+        commit(client, vec![Operation::RemoveNode(id)]).await.map_err(unavailable)?;
+    }
+    Ok(NodeRemoval { node: node.id, name, removed: chunks_left == 0, chunks_left })
+}
+
+/// The Raft member ids of a node.
+fn members(rows: &impl RowSource, node: NodeId) -> Result<Vec<u64>, RowError> {
+    let mut members = Vec::new();
+    VoterRow::scan(rows, &[Table::Voter as u8], |member, row| {
+        if row.node == Some(node) {
+            members.push(member);
+        }
+        ControlFlow::Continue(())
+    })?;
+    // The founding voter was never admitted, so only its node's row records it.
+    let founder = NodeRow::get(rows, &node)?.and_then(|row| row.voter);
+    members.extend(founder.filter(|member| !members.contains(member)));
+    Ok(members)
+}

@@ -1,0 +1,246 @@
+//! Connects each endpoint to its handler, decodes requests and encodes responses.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::Response;
+use axum::routing::{MethodFilter, on};
+use bytes::Bytes;
+use cairn_admin_api::endpoints::{self as api, Endpoint, Input, PREFIX, Route};
+use cairn_admin_api::{ApiError, Empty, ErrorCode, openapi};
+use futures::future::BoxFuture;
+use http::{HeaderValue, Method, StatusCode, Uri, header};
+use http_body_util::BodyExt as _;
+use percent_encoding::percent_decode_str;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tower::Service as _;
+
+use super::error::{AdminError, Result, invalid};
+use super::node::NodeDirectory;
+use super::status::StatusService;
+use super::unreadable::UnreadableScanner;
+use super::{AdminParts, audit, bucket, drain, drive, log, node, placement, profile, quarantine, raft, rebalance, repair, secret, status, unreadable, user};
+
+/// Builds the router. The second argument of each line is all that the handler can access.
+pub(super) fn build(parts: &AdminParts, status: &Arc<StatusService>, scanner: &Arc<UnreadableScanner>) -> Router {
+    let client = &parts.client;
+    let nodes = Arc::new(NodeDirectory::new(parts));
+    let storage = (client.clone(), parts.drives.clone());
+    let owners = (client.clone(), parts.own.clone(), parts.outlook.clone().map(Arc::new));
+    let drainer = Arc::new(drain::Drainer::new(parts, &nodes));
+    let audits = Arc::new(audit::Audits::new(parts));
+    let users = Arc::new(user::Users::new(parts));
+
+    let mut routes = Routes::default();
+    routes.add(api::GET_STATUS, status, status::get);
+    routes.add(api::CHECK_NODES, &(nodes.clone(), parts.certificates.clone(), parts.clock.clone()), node::check::check_all);
+    routes.add(api::CAN_STOP_NODE, status, node::can_stop::check);
+    routes.add(api::REMOVE_NODE, &nodes, node::removal::remove);
+    routes.add(api::SET_ZONE, &nodes, node::set_zone);
+    routes.add(api::GET_SECRET, &nodes, secret::get);
+    routes.add(api::ROTATE_SECRET, &nodes, secret::rotate);
+    routes.add(api::ADD_DRIVE, &parts.newcomers, drive::add);
+    routes.add(api::IDENTIFY_DRIVE, &owners, drive::identify);
+    routes.add(api::GET_SCRUB, &owners, drive::scrub_status);
+    routes.add(api::START_SCRUB, &owners, drive::start_scrub);
+    routes.add(api::PLAN_DRAIN, &drainer, drain::plan);
+    routes.add(api::DRAIN, &drainer, drain::apply);
+    routes.add(api::PLAN_REBALANCE, &(client.clone(), parts.drives.clone(), parts.meter.clone(), parts.clock.clone()), rebalance::plan);
+    routes.add(api::CONTROL_REPAIR, client, repair::control);
+    routes.add(api::GET_QUARANTINE, status, quarantine::get);
+    routes.add(api::PURGE_QUARANTINE, client, quarantine::purge);
+    routes.add(api::LIST_BUCKETS, client, bucket::list);
+    routes.add(api::SET_QUOTA, client, bucket::set_quota);
+    routes.add(api::GET_BUCKET_LIMIT, client, bucket::get_limit);
+    routes.add(api::SET_BUCKET_LIMIT, client, bucket::set_limit);
+    routes.add(api::LIST_PROFILES, client, profile::list);
+    routes.add(api::PUT_PROFILE, client, profile::put);
+    routes.add(api::PLAN_PROFILE, &storage, profile::plan);
+    routes.add(api::APPLY_PROFILE, &storage, profile::apply);
+    routes.add(api::GET_PLACEMENT, &storage, placement::get);
+    routes.add(api::LIST_UNREADABLE, scanner, unreadable::list);
+    routes.add(api::READ_LOG, &(parts.node.clone(), client.clone()), log::read);
+    routes.add(api::GET_AUDIT, &audits, audit::get);
+    routes.add(api::START_AUDIT, &audits, audit::start);
+    routes.add(api::GET_RAFT, &parts.node, raft::get);
+    routes.add(api::CHANGE_RAFT, &nodes, raft::change);
+    routes.add(api::LIST_USERS, &users, user::list);
+    routes.add(api::CREATE_USER, &users, user::create);
+    routes.add(api::REISSUE_USER, &users, user::reissue);
+    routes.add(api::DELETE_USER, &users, user::delete);
+    routes.add(api::GET_OPENAPI, &(), |(), Empty {}| async { Ok(openapi::document()) });
+    // The router rejects duplicates, so equal counts mean that no endpoint was left out.
+    assert_eq!(routes.count, api::ALL.len(), "every endpoint needs a handler");
+    routes.finish()
+}
+
+/// Serves one request.
+pub(super) async fn call(mut router: Router, request: http::Request<Bytes>) -> http::Response<Bytes> {
+    let Ok(response) = router.call(request.map(Body::from)).await;
+    let (head, body) = response.into_parts();
+    http::Response::from_parts(head, in_memory(body).await)
+}
+
+async fn in_memory(body: Body) -> Bytes {
+    body.collect().await.expect("a body that is already in memory cannot fail").to_bytes()
+}
+
+/// A handler without its types, so that axum's generic code is compiled only once.
+type ErasedHandler = Arc<dyn Fn(Uri, Bytes) -> BoxFuture<'static, Result<Vec<u8>>> + Send + Sync>;
+
+#[derive(Default)]
+struct Routes {
+    router: Router,
+    count: usize,
+}
+
+impl Routes {
+    fn add<S, Q, R, F>(&mut self, endpoint: Endpoint<Q, R>, state: &S, handler: fn(S, Q) -> F)
+    where
+        S: Clone + Send + Sync + 'static,
+        Q: DeserializeOwned + 'static,
+        R: Serialize,
+        F: Future<Output = Result<R>> + Send + 'static,
+    {
+        let (route, state) = (endpoint.route, state.clone());
+        let erased = move |uri: Uri, body: Bytes| -> BoxFuture<'static, _> {
+            let response = decode(route, &uri, &body).map(|request| handler(state.clone(), request));
+            Box::pin(async move { encode(&response?.await?) })
+        };
+        self.add_erased(route, Arc::new(erased));
+    }
+
+    fn add_erased(&mut self, route: &'static Route, handler: ErasedHandler) {
+        let serve = move |request: Request| async move {
+            let (head, body) = request.into_parts();
+            match handler(head.uri, in_memory(body).await).await {
+                Ok(_) if route.status == StatusCode::NO_CONTENT => response(route.status, Vec::new()),
+                Ok(body) => response(route.status, body),
+                Err(AdminError(error)) => error_response(&error),
+            }
+        };
+        let method = MethodFilter::try_from(route.method.clone()).expect("endpoints use standard methods");
+        // A wildcard, because an access key may contain a slash.
+        let path = format!("{PREFIX}{}", route.path.replace('{', "{*"));
+        self.router = std::mem::take(&mut self.router).route(&path, on(method, serve));
+        self.count += 1;
+    }
+
+    fn finish(self) -> Router {
+        let reject = |code, problem: &'static str| {
+            move |method: Method, uri: Uri| async move {
+                error_response(&ApiError::new(code, format_args!("{method} {}: {problem}", uri.path())))
+            }
+        };
+        self.router
+            .method_not_allowed_fallback(reject(ErrorCode::MethodNotAllowed, "method not allowed"))
+            .fallback(reject(ErrorCode::UnknownRoute, "no such endpoint"))
+            .with_state(())
+    }
+}
+
+fn decode<Q: DeserializeOwned>(route: &Route, uri: &Uri, body: &[u8]) -> Result<Q> {
+    let query = uri.query().unwrap_or_default();
+    let json = match route.input() {
+        Input::Query => {
+            return serde_urlencoded::from_str(query).map_err(|error| invalid(format_args!("invalid query string: {error}")));
+        }
+        Input::Path { prefix, name } => &path_parameter(uri, prefix, name),
+        Input::Body if body.is_empty() => &b"{}"[..],
+        Input::Body => body,
+    };
+    serde_json::from_slice(json).map_err(|error| invalid(format_args!("invalid JSON body: {error}")))
+}
+
+/// The path parameter as a JSON object.
+fn path_parameter(uri: &Uri, prefix: &str, name: &str) -> Vec<u8> {
+    let value = percent_decode_str(&uri.path()[PREFIX.len() + prefix.len()..]).decode_utf8_lossy();
+    serde_json::json!({ name: value }).to_string().into_bytes()
+}
+
+fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
+    serde_json::to_vec_pretty(value).map_err(|error| AdminError(ApiError::new(ErrorCode::Internal, error)))
+}
+
+fn error_response(error: &ApiError) -> Response {
+    response(error.code.status(), encode(error).expect("an error consists of strings"))
+}
+
+fn response(status: StatusCode, body: Vec<u8>) -> Response {
+    let mut response = Response::new(Body::from(body));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_admin_api::api::user::UserRequest;
+
+    use super::super::error::not_found;
+    use super::*;
+
+    /// The status and the error, from handlers that fail with `not_found` and their decoded request.
+    async fn error(method: &str, target: &str, body: &'static str) -> (u16, ErrorCode, String) {
+        async fn echo<Q: Serialize, R>((): (), request: Q) -> Result<R> {
+            Err(not_found(serde_json::json!(request)))
+        }
+        let mut routes = Routes::default();
+        routes.add(api::READ_LOG, &(), echo);
+        routes.add(api::CONTROL_REPAIR, &(), echo);
+        routes.add(api::CHANGE_RAFT, &(), echo);
+        routes.add(api::START_AUDIT, &(), echo);
+        routes.add(api::DELETE_USER, &(), echo::<UserRequest, _>);
+        let request = http::Request::builder().method(method).uri(format!("{PREFIX}{target}")).body(body.into());
+        let response = call(routes.finish(), request.unwrap()).await;
+        assert_eq!(response.headers()[header::CONTENT_TYPE], "application/json");
+        let ApiError { code, message } = serde_json::from_slice(response.body()).unwrap();
+        (response.status().as_u16(), code, message)
+    }
+
+    #[tokio::test]
+    async fn unknown_route_and_wrong_method_have_their_own_codes() {
+        assert!(matches!(error("GET", "nothing", "").await, (404, ErrorCode::UnknownRoute, _)));
+        assert!(matches!(error("POST", "log", "").await, (405, ErrorCode::MethodNotAllowed, _)));
+    }
+
+    #[tokio::test]
+    async fn malformed_bodies_are_invalid_requests() {
+        for (path, body) in [
+            ("repair", ""),
+            ("repair", "{"),
+            ("repair", r#"{"action": "stop"}"#),
+            ("repair", r#"{"action": "throttle", "bytes_per_second": -1, "automatic": true}"#),
+            ("raft", r#"{"action": "transfer_leadership"}"#),
+            ("raft", r#"{"action": "transfer_leadership", "member": -1}"#),
+            ("raft", r#"{"action": "add_voter", "member": 1, "allow_fewer_voters": true}"#),
+            ("audit", r#"{"phisical": true}"#),
+        ] {
+            assert!(matches!(error("POST", path, body).await, (400, ErrorCode::InvalidRequest, _)), "{body}");
+        }
+    }
+
+    #[tokio::test]
+    async fn malformed_queries_are_invalid_requests() {
+        for query in ["from=x", "from", "wait=-1", "limit=7"] {
+            assert!(matches!(error("GET", &format!("log?{query}"), "").await, (400, ErrorCode::InvalidRequest, _)), "{query}");
+        }
+    }
+
+    #[tokio::test]
+    async fn requests_are_decoded_from_path_query_and_body() {
+        for (method, target, body, decoded) in [
+            ("DELETE", "users/a%2Bb/c", "", r#"{"access_key":"a+b/c"}"#),
+            ("GET", "log?bucket=a-b.c&from=7&wait=20", "", r#"{"bucket":"a-b.c","from":7,"wait":20}"#),
+            ("POST", "audit", "", r#"{"physical":false}"#),
+            ("POST", "raft", r#"{"action": "add_voter", "member": 18446744073709551615}"#, r#"{"action":"add_voter","member":18446744073709551615}"#),
+        ] {
+            let (status, code, message) = error(method, target, body).await;
+            let parse = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap();
+            assert_eq!((status, code, parse(&message)), (404, ErrorCode::NotFound, parse(decoded)));
+        }
+    }
+}

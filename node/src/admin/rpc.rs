@@ -1,0 +1,63 @@
+//! Forwards admin requests between nodes. A request is JSON, and its reply is a JSON `Result` with an API error.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_cluster::service::{Declined, Failure, Reply};
+use cairn_cluster::{Call, CallError, Class, Method, Payload, Pool, ServiceId};
+use cairn_core::NodeId;
+use cairn_repair::{Leadership, Meter};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::error::{AdminError, Result};
+use crate::peers::view::Outlook;
+
+/// The largest request. A listing cursor contains an object key of up to 1 KiB in hexadecimal.
+const REQUEST_BYTES_MAX: usize = 16 * 1024;
+
+/// Why a forwarded request failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RpcError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error("invalid JSON: {0}")]
+    Json(#[from] serde_json::Error),
+    #[error("its reply is not authenticated")]
+    Unauthenticated,
+    #[error("it is unreachable")]
+    Unreachable,
+    #[error(transparent)]
+    Remote(#[from] AdminError),
+}
+
+/// The repair coordinator, if it is another node. Only the coordinator knows the redundancy of the data.
+pub(super) fn remote_coordinator<'a>(meter: &Meter, cluster: Option<&'a Outlook>) -> Option<(&'a Outlook, NodeId)> {
+    let Leadership::Following(leader) = meter.leadership() else { return None };
+    cluster.filter(|cluster| cluster.me.node != leader.node).map(|cluster| (cluster, leader.node))
+}
+
+pub(super) async fn call<R: DeserializeOwned>(
+    pool: &Pool,
+    node: NodeId,
+    method: Method,
+    request: &impl Serialize,
+    timeout: Duration,
+) -> Result<R, RpcError> {
+    let call = Call::new(ServiceId::CONTROL, method, serde_json::to_vec(request)?);
+    let reply = pool.call(node, Class::Control, call, timeout).await?;
+    let Payload::Sealed(body) = reply.body else { return Err(RpcError::Unauthenticated) };
+    Ok(serde_json::from_slice::<Result<R>>(&body)??)
+}
+
+pub(super) fn decode<Q: DeserializeOwned>(request: &[u8]) -> Result<Q, Declined> {
+    if request.len() > REQUEST_BYTES_MAX {
+        return Err(Declined::NotUnderstood);
+    }
+    serde_json::from_slice(request).map_err(|_| Declined::NotUnderstood)
+}
+
+pub(super) fn reply(result: &Result<impl Serialize>) -> Result<Reply, Failure> {
+    let body = serde_json::to_vec(result).map_err(|_| Declined::NotReady)?;
+    Ok(Reply { head: Bytes::new(), body: Payload::Sealed(body.into()) })
+}

@@ -1,0 +1,273 @@
+//! Builds the status from one view of the metadata and the state of the repair daemon.
+
+use std::ops::ControlFlow;
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::Arc;
+
+use cairn_admin_api::api::drive::{Drive, DriveState};
+use cairn_admin_api::api::node::Node;
+use cairn_admin_api::api::repair::{Job, JobKind, RepairStatus, Throttle};
+use cairn_admin_api::api::status::{Capacity, ClusterStatus, DataRedundancy, MetadataRedundancy, Usage};
+use cairn_core::{ChunkStore as _, DriveId, Drives, Elapsed, WallTime};
+use cairn_repair::meter::{Progress, Redundancy};
+use cairn_repair::{Meter, jobs};
+use cairn_state_machine::row::{Row, Table};
+use cairn_state_machine::rows::bucket::{self, BucketLedgerRow, BucketRow};
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::here::HereLedgerRow;
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::repair::RepairWishesRow;
+use cairn_state_machine::rows::topology::{self, DriveLedgerRow, DriveRow};
+use cairn_state_machine::rows::upload::BucketUploadsRow;
+use cairn_state_machine::{RowError, RowSource};
+
+use super::{capacity, degraded, engine};
+use crate::admin::quarantine;
+use crate::drives::names::Names;
+
+/// The inputs of the status other than the rows.
+pub(super) struct Sources<'a> {
+    /// All drives, local and remote.
+    pub drives: &'a Drives,
+    /// The local drives that are open.
+    pub open: &'a [Arc<cairn_storage_node::Drive>],
+    pub meter: &'a Meter,
+    pub throttle: cairn_repair::pace::Throttle,
+    /// The monotonic clock, by which the jobs measure their rates.
+    pub now: Elapsed,
+    /// Faults that readers have reported and repair has not examined yet.
+    pub faults_waiting: usize,
+    pub metadata: MetadataRedundancy,
+    pub nodes: Vec<Node>,
+    pub wall: WallTime,
+}
+
+pub(super) fn build(rows: &impl RowSource, sources: &Sources<'_>) -> Result<ClusterStatus, RowError> {
+    let (redundancy, progress) = (sources.meter.redundancy(), sources.meter.progress());
+    let cluster = ClusterRow::get(rows, &())?;
+    let standard = ProfileRow::get(rows, &ProfileId::STANDARD)?;
+    let names = Names::read(rows)?;
+    let drives = drives(rows, sources, &names)?;
+    let stored = usage(rows)?;
+    let mut data = data(&redundancy);
+    if stored.bytes_in_metadata > 0 {
+        // Inline objects are only as redundant as the metadata.
+        let metadata = &sources.metadata;
+        data.survives_drives = data.survives_drives.map(|drives| drives.min(metadata.survives_drives));
+        data.survives_nodes = data.survives_nodes.map(|nodes| nodes.min(metadata.survives_nodes));
+    }
+    let mut reasons = data_reasons(&redundancy, &drives, sources.faults_waiting);
+    reasons.extend(progress.held.clone());
+    reasons.extend(log_reasons(&sources.metadata, &drives));
+    if data.survives_drives.is_none() && reasons.is_empty() {
+        reasons.push("the data has not been counted yet".to_owned());
+    }
+    if data.survives_drives == Some(u8::MAX) && drives.iter().any(|drive| drive.chunks > 0) {
+        // The last scan found no stripes, and some were written since.
+        data.survives_drives = None;
+    }
+    let mut status = ClusterStatus {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        as_of_ms: sources.wall.as_millis(),
+        cluster: cluster.map(|row| row.id.to_string()).unwrap_or_default(),
+        fully_redundant: reasons.is_empty(),
+        reasons: reasons.iter().map(|reason| names.in_text(reason)).collect(),
+        advice: Vec::new(),
+        undecryptable_access_keys: 0,
+        capacity: Capacity::default(),
+        standard: standard.map(|row| row.geometry.to_string()).unwrap_or_default(),
+        data,
+        degraded: degraded::objects(rows, sources.meter, &stored)?,
+        metadata: sources.metadata.clone(),
+        stored,
+        nodes: sources.nodes.clone(),
+        drives,
+        repair: repair(rows, progress, sources)?,
+        quarantine: quarantine::summarize(&redundancy),
+    };
+    capacity::add(&mut status, rows, sources)?;
+    Ok(status)
+}
+
+fn data(scan: &Redundancy) -> DataRedundancy {
+    let least_margin = scan.stripes_by_margin.keys().next().copied();
+    let all_readable = scan.as_of_index.is_some() && scan.stripes_lost == 0 && scan.stripes_unreachable == 0;
+    DataRedundancy {
+        survives_drives: all_readable.then(|| least_margin.unwrap_or(u8::MAX)),
+        survives_nodes: scan.survives_nodes.filter(|_| all_readable),
+        survives_zones: scan.survives_zones.filter(|_| all_readable),
+        stripes: scan.stripes,
+        stripes_by_margin: scan.stripes_by_margin.clone(),
+        stripes_degraded: scan.stripes_exposed,
+        stripes_lost: scan.stripes_lost,
+        stripes_unreachable: scan.stripes_unreachable,
+        stripes_narrow: scan.stripes_reshaped,
+        stripes_to_reencode: scan.stripes_to_reshape,
+        stripes_needing_a_drive: scan.stripes_needing_a_drive,
+        chunks_missing: scan.positions_missing,
+        chunks_unreachable: scan.positions_unreachable,
+        as_of_index: scan.as_of_index.map(|index| index.0),
+    }
+}
+
+/// The reasons why the data may not be fully redundant.
+fn data_reasons(scan: &Redundancy, drives: &[Drive], faults_waiting: usize) -> Vec<String> {
+    let mut reasons = Vec::new();
+    if scan.as_of_index.is_none() {
+        reasons.push("the redundancy check has not finished".to_owned());
+    }
+    let unreadable = scan.stripes_lost + scan.stripes_unreachable;
+    let counts = [
+        (scan.stripes_lost, "stripes have too few chunks to be read"),
+        (scan.stripes_unreachable, "stripes cannot be read, because drives are unreachable"),
+        (scan.stripes_exposed.saturating_sub(unreadable), "stripes are degraded"),
+        (scan.stripes_needing_a_drive, "stripes need a drive or free space before they can be repaired"),
+        (scan.drives_unlisted, "drives could not list their chunks"),
+        (faults_waiting as u64, "chunks were reported as damaged and have not been checked yet"),
+    ];
+    reasons.extend(counts.iter().filter(|(count, _)| *count > 0).map(|(count, text)| format!("{count} {text}")));
+    for drive in drives {
+        if drive.state == DriveState::Lost && drive.chunks > 0 {
+            reasons.push(format!("{} chunks of {} are still to be rebuilt", drive.chunks, drive.label));
+        }
+        if let Some(problem) = drive.problem.as_ref().filter(|_| drive.state == DriveState::Active) {
+            reasons.push(format!("{}: {problem}", drive.label));
+        }
+    }
+    reasons
+}
+
+/// The reasons why the operation log may have too few copies.
+fn log_reasons(metadata: &MetadataRedundancy, drives: &[Drive]) -> Vec<String> {
+    let label = |id: &String| drives.iter().find(|drive| drive.id == *id).map_or(id, |drive| &drive.label).clone();
+    let excluded = metadata.excluded_drives.iter();
+    let mut reasons: Vec<String> =
+        excluded.map(|(id, drive)| format!("the operation log does not use {}: {}", label(id), drive.reason)).collect();
+    if metadata.under_replicated_parts > 0 {
+        let (parts, copies) = (metadata.under_replicated_parts, metadata.copies);
+        reasons.push(format!("{parts} parts of the operation log are stored on fewer than {copies} drives"));
+    }
+    reasons
+}
+
+pub(in crate::admin) fn drive_state(state: topology::DriveState) -> DriveState {
+    match state {
+        topology::DriveState::Active => DriveState::Active,
+        topology::DriveState::Draining => DriveState::Draining,
+        topology::DriveState::Lost => DriveState::Lost,
+        topology::DriveState::Removed => DriveState::Removed,
+    }
+}
+
+fn drives(rows: &impl RowSource, sources: &Sources<'_>, names: &Names) -> Result<Vec<Drive>, RowError> {
+    let mut drives = Vec::new();
+    for (id, row) in cairn_repair::census::drive_states(rows)? {
+        if row.state != topology::DriveState::Removed {
+            drives.push(drive(id, row, DriveLedgerRow::get(rows, &id)?.unwrap_or_default(), sources, names));
+        }
+    }
+    drives.sort_by(|a, b| (a.label.len(), &a.label, a.state).cmp(&(b.label.len(), &b.label, b.state)));
+    Ok(drives)
+}
+
+fn drive(id: DriveId, row: DriveRow, ledger: DriveLedgerRow, sources: &Sources<'_>, names: &Names) -> Drive {
+    let (state, health) = (drive_state(row.state), sources.drives.get(id).map(|store| store.health()));
+    let open = sources.open.iter().find(|open| open.drive() == id);
+    let problem = match &health {
+        _ if state == DriveState::Lost => None,
+        Err(error) => Some(error.to_string()),
+        Ok(health) => health.writable.as_ref().err().map(|reason| format!("does not accept writes: {reason}")),
+    };
+    let health = health.ok();
+    // A drive reports a size of zero when its filesystem cannot be queried.
+    let mounted = health.as_ref().filter(|health| health.total_bytes > 0);
+    Drive {
+        id: id.to_string(),
+        label: names.drive(id),
+        address: names.address(row.node).map(str::to_owned),
+        path: row.label,
+        node: row.node.to_string(),
+        state,
+        out_of_space: problem.as_deref().is_some_and(capacity::is_out_of_space),
+        problem: problem.map(|problem| names.in_text(&problem)),
+        chunks: ledger.chunks,
+        bytes: ledger.bytes,
+        garbage_bytes: ledger.garbage_bytes,
+        allocated_bytes: health.as_ref().map(|health| health.allocated_bytes),
+        available_bytes: mounted.map(|health| health.available_bytes),
+        device: mounted.and(open).and_then(|open| std::fs::metadata(open.dir().path()).ok()).map(|dir| dir.dev()),
+        errors: health.map_or(0, |health| health.errors),
+        damaged_chunks: open.map_or(0, |open| open.damaged_chunks()),
+        engine: open.map(|open| engine::stats(open)),
+    }
+}
+
+fn usage(rows: &impl RowSource) -> Result<Usage, RowError> {
+    let mut ledgers = Vec::new();
+    BucketLedgerRow::scan(rows, &[Table::BucketLedger as u8], |id, ledger| {
+        ledgers.push((id, ledger));
+        ControlFlow::Continue(())
+    })?;
+    let bytes_in_metadata = HereLedgerRow::get(rows, &())?.map_or(0, |ledger| ledger.bytes);
+    let mut total = Usage { bytes_in_metadata, ..Usage::default() };
+    for (id, ledger) in ledgers {
+        total.buckets += 1;
+        total.objects += ledger.objects;
+        total.versions += ledger.versions;
+        total.bytes += ledger.bytes;
+        let Some(quota) = BucketRow::get(rows, &id)?.and_then(|row| row.quota) else { continue };
+        let usage = bucket::Usage::of(&ledger, &BucketUploadsRow::get(rows, &id)?.unwrap_or_default());
+        let is_near = |used: u64, limit: Option<u64>| limit.is_some_and(|limit| used >= limit - limit / 10);
+        total.quotas += 1;
+        total.quotas_nearly_full += u64::from(is_near(usage.bytes, quota.bytes) || is_near(usage.objects, quota.object_limit()));
+    }
+    Ok(total)
+}
+
+/// Takes `paused` from the metadata, so that a pause or resume shows before the daemon has noticed it.
+fn job(job: jobs::Job, paused: bool) -> Job {
+    let jobs::Job { kind, chunks_done, bytes_done, chunks_left, bytes_left, bytes_per_second, seconds_left, waits } = job;
+    let kind = match kind {
+        jobs::JobKind::Rebuild => JobKind::Rebuild,
+        jobs::JobKind::Recode => JobKind::Recode,
+        jobs::JobKind::Drain => JobKind::Drain,
+        jobs::JobKind::Rebalance => JobKind::Rebalance,
+        jobs::JobKind::Profile => JobKind::Profile,
+        jobs::JobKind::Compact => JobKind::Compact,
+        jobs::JobKind::Pack => JobKind::Pack,
+        jobs::JobKind::Collect => JobKind::Collect,
+    };
+    let moves_data = kind != JobKind::Collect && chunks_left > 0;
+    let blocked_by = if paused && moves_data { Some(jobs::PAUSED.to_owned()) } else { waits.filter(|reason| reason != jobs::PAUSED) };
+    Job { kind, chunks_done, bytes_done, chunks_left, bytes_left, bytes_per_second, seconds_left, blocked_by }
+}
+
+fn repair(rows: &impl RowSource, progress: Progress, sources: &Sources<'_>) -> Result<RepairStatus, RowError> {
+    let settings = RepairWishesRow::get(rows, &())?.unwrap_or_default();
+    Ok(RepairStatus {
+        chunks_planned: progress.planned,
+        stripes_planned: progress.reshapes_planned,
+        stripes_reencoded: progress.stripes_reshaped,
+        hold_reason: progress.held,
+        waiting_for_a_drive: progress.waiting_for_a_drive,
+        chunks_rebuilt: progress.positions_moved,
+        bytes_rebuilt: progress.bytes_moved,
+        objects_packed: progress.extents_packed,
+        stripes_compacted: progress.stripes_compacted,
+        bytes_compacted: progress.bytes_compacted,
+        chunks_collected: progress.chunks_collected,
+        orphans_marked: progress.orphans_condemned,
+        failures: progress.failures,
+        last_failure: progress.last_failure,
+        jobs: sources.meter.jobs().all(sources.now).into_iter().map(|each| job(each, settings.paused)).collect(),
+        node: cairn_repair::lease::leader(rows)?.map(|leader| leader.node.to_string()),
+        paused: settings.paused,
+        rebalancing: settings.rebalance.is_some(),
+        throttle: Throttle {
+            bytes_per_second_max: settings.bytes_per_second,
+            automatic: !settings.regardless,
+            bytes_per_second_now: sources.throttle.bytes_per_second_now,
+            client_latency_percent: sources.throttle.clients_wait_percent,
+        },
+    })
+}
