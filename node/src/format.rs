@@ -1,7 +1,6 @@
 //! Formatting of sizes, counts and names in messages for operators.
 
 use cairn_core::WallTime;
-use cairn_repair::jobs::JobKind;
 use time::UtcDateTime;
 use time::macros::format_description;
 
@@ -23,20 +22,6 @@ pub fn counted(count: impl ToString, one: &str) -> String {
         ("1", _) => format!("1 {one}"),
         (count, Some(stem)) => format!("{count} {stem}ies"),
         (count, None) => format!("{count} {one}s"),
-    }
-}
-
-/// The name of a repair job.
-pub fn job_name(kind: JobKind) -> &'static str {
-    match kind {
-        JobKind::Rebuild => "rebuild",
-        JobKind::Recode => "recode",
-        JobKind::Drain => "drain",
-        JobKind::Rebalance => "rebalance",
-        JobKind::Profile => "profile",
-        JobKind::Compact => "compact",
-        JobKind::Pack => "pack",
-        JobKind::Collect => "collect",
     }
 }
 

@@ -20,14 +20,14 @@ mod table;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_admin_api::api::status::ClusterStatus;
 use cairn_gateway::Gateway;
 use cairn_journal::files::real;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 
-use crate::admin::Admin;
 use crate::admin::raft;
-use crate::admin::status::Status;
+use crate::admin::status::StatusService;
 
 /// Timeout for the cluster status. Prometheus gives up after ten seconds by default, and the other metrics matter most
 /// when the status is slow.
@@ -36,13 +36,13 @@ const STATUS_PATIENCE: Duration = Duration::from_secs(5);
 /// Collects the metrics of this process.
 #[derive(Debug, Clone)]
 pub struct Metrics {
-    admin: Arc<Admin>,
+    source: Arc<StatusService>,
     gateway: Gateway,
 }
 
 impl Metrics {
-    pub fn new(admin: Arc<Admin>, gateway: Gateway) -> Self {
-        Self { admin, gateway }
+    pub fn new(source: Arc<StatusService>, gateway: Gateway) -> Self {
+        Self { source, gateway }
     }
 
     /// Collects all metrics in the OpenMetrics text format.
@@ -69,13 +69,13 @@ impl Metrics {
             }
             Err(error) => tracing::debug!(error, "omitting the cluster status from the metrics"),
         }
-        engines::register(cairn, &self.admin.engines());
-        capacity::register_reserves(cairn, &self.admin.own.opened());
+        engines::register(cairn, &self.source.engines());
+        capacity::register_reserves(cairn, &self.source.own.opened());
         table::total(cairn, "disk_syncs", "Syncs of files and directories", real::syncs());
-        lsm::register(cairn, &self.admin.node.status());
-        members::register(cairn, &raft::look(&self.admin.node).members);
-        certificates::register(cairn, self.admin.certificates.ends(), self.admin.clock.wall());
-        if let Some(outlook) = &self.admin.outlook {
+        lsm::register(cairn, &self.source.node.status());
+        members::register(cairn, &raft::status(&self.source.node).members);
+        certificates::register(cairn, self.source.certificates.ends(), self.source.clock.wall());
+        if let Some(outlook) = &self.source.outlook {
             peers::register(cairn, outlook.answered.counts());
         }
         let mut text = String::new();
@@ -83,9 +83,9 @@ impl Metrics {
         text
     }
 
-    async fn status(&self) -> Result<Status, String> {
-        let answered = tokio::time::timeout(STATUS_PATIENCE, self.admin.status()).await;
-        answered.unwrap_or_else(|_| Err(format!("no status within {} s", STATUS_PATIENCE.as_secs())))
+    async fn status(&self) -> Result<ClusterStatus, String> {
+        let answered = tokio::time::timeout(STATUS_PATIENCE, self.source.cluster()).await;
+        answered.map(|status| status.map_err(|error| error.to_string())).unwrap_or_else(|_| Err(format!("no status within {} s", STATUS_PATIENCE.as_secs())))
     }
 
     /// The result of a load balancer's readiness probe.

@@ -44,7 +44,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::admin::Admin;
+use crate::admin::{Admin, AdminParts};
 use crate::config::cluster_file::ClusterFile;
 use crate::config::credentials::Credentials;
 use crate::drives::dev_layout::Plan;
@@ -264,7 +264,9 @@ impl Assembly {
         let sealer = SecretSealer::new(rooms.secret().expose());
         notices.extend(undecryptable_keys_advice(sealer.count_undecryptable(&client.read_stale())?));
         let repair_service = RepairService { meter: meter.clone(), pace: pace.clone(), damage: damage.clone() };
-        let admin = Arc::new(Admin {
+        let admin = Arc::new(Admin::new(AdminParts {
+cluster: rooms.cluster(),
+entropy: parts.entropy.clone(),
             certificates: certificates.clone(),
             newcomers,
             client: client.clone(),
@@ -274,12 +276,10 @@ impl Assembly {
             meter: meter.clone(),
             pace: pace.clone(),
             faults: faults.clone(),
-            damage,
             clock: parts.clock.clone(),
-            audits: Default::default(),
-            sealer,
-            outlook,
-        });
+ sealer,
+ outlook,
+ }));
         if let Some(ties) = &ties {
             ties.admin.set(admin.clone());
             ties.repair.set(Arc::new(repair_service));
@@ -334,7 +334,7 @@ impl Assembly {
 
     /// The metrics collector of this process.
     pub fn metrics(&self) -> Metrics {
-        Metrics::new(self.admin.clone(), self.gateway.clone())
+        Metrics::new(self.admin.status().clone(), self.gateway.clone())
     }
 
     /// The redundancy status and the progress of repair.
@@ -354,7 +354,7 @@ impl Assembly {
 
     /// All drives, local and remote.
     pub fn drives(&self) -> &Drives {
-        &self.admin.drives
+        self.admin.drives()
     }
 
     /// The other nodes as gossip reports them; none for a standalone server.

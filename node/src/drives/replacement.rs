@@ -7,11 +7,11 @@
 //!
 //! A crash in between leaves a formatted drive that is not registered. The next start that lists it registers it.
 
-use std::fmt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cairn_admin_api::api::drive::AddedDrive;
 use cairn_admin_api::api::drive::AddedDrive;
 use cairn_core::{ClusterId, DriveId, Drives, Geometry, NodeId};
 use cairn_metadata::Client;

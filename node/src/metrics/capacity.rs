@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
+use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::api::status::{DriveCapacity, Fullness};
 use cairn_core::ChunkStore as _;
 use cairn_journal::files::reserve::ReserveUsage;
 use cairn_storage_node::Drive;
 use prometheus_client::registry::Registry;
 
-use crate::admin::status::Status;
-use crate::admin::status::capacity::{DriveCapacity, State};
 use crate::metrics::table::{Labels, number, numbers};
 
 /// Registers the capacity metrics of all drives.
-pub fn register(registry: &mut Registry, status: &Status) {
+pub fn register(registry: &mut Registry, status: &ClusterStatus) {
     let capacity = &status.capacity;
     let labels = |id: &str| -> Option<Labels> {
         let drive = status.drives.iter().find(|drive| drive.id == id)?;
@@ -24,8 +24,8 @@ pub fn register(registry: &mut Registry, status: &Status) {
     let used = "Percentage of a drive's filesystem that is not available for data";
     numbers(registry, "drive_used_percent", used, each(|drive| u64::from(drive.used_percent)));
     let nearly = "Whether a drive is nearly full or full";
-    numbers(registry, "drive_nearly_full", nearly, each(|drive| u64::from(drive.state >= State::NearlyFull)));
-    numbers(registry, "drive_full", "Whether a drive is full", each(|drive| u64::from(drive.state == State::Full)));
+    numbers(registry, "drive_nearly_full", nearly, each(|drive| u64::from(drive.state >= Fullness::NearlyFull)));
+    numbers(registry, "drive_full", "Whether a drive is full", each(|drive| u64::from(drive.state == Fullness::Full)));
     let refused = u64::from(capacity.data_refused || !capacity.full_nodes.is_empty());
     number(registry, "capacity_exhausted", "Whether writes are refused for lack of space", refused);
 }

@@ -1,18 +1,18 @@
 //! Objects and bytes by remaining redundancy, in total and for each bucket with degraded objects.
 
-use cairn_repair::exposure::count::{Count, Tally};
+use cairn_admin_api::api::status::{ObjectCount, RedundancyCounts};
+use cairn_admin_api::api::status::ClusterStatus;
 use prometheus_client::registry::Registry;
 
-use crate::admin::status::Status;
 use crate::metrics::table::{Labels, number, numbers};
 
-pub fn register(registry: &mut Registry, status: &Status) {
-    let exposure = &status.exposure;
+pub fn register(registry: &mut Registry, status: &ClusterStatus) {
+    let exposure = &status.degraded;
     let age = exposure.since_ms.map_or(0, |since| status.as_of_ms.saturating_sub(since) / 1000);
     number(registry, "degraded_seconds", "Seconds since some data became degraded", age);
     // Omitted until the first scan has finished.
     let total = exposure.counted_at_index.map(|_| by_margin(&exposure.total, &[])).unwrap_or_default();
-    let each = |rows: &[(Labels, Count)], of: fn(&Count) -> u64| -> Vec<(Labels, u64)> {
+    let each = |rows: &[(Labels, ObjectCount)], of: fn(&ObjectCount) -> u64| -> Vec<(Labels, u64)> {
         rows.iter().map(|(labels, count)| (labels.clone(), of(count))).collect()
     };
     let objects = "Objects by the number of further drive losses that they survive; \"healthy\" means full redundancy";
@@ -24,7 +24,7 @@ pub fn register(registry: &mut Registry, status: &Status) {
         each(&total, |count| count.bytes),
     );
     let buckets = exposure.buckets.iter();
-    let buckets: Vec<_> = buckets.flat_map(|bucket| by_margin(&bucket.holds, &[("bucket", &bucket.name)])).collect();
+    let buckets: Vec<_> = buckets.flat_map(|bucket| by_margin(&bucket.counts, &[("bucket", &bucket.name)])).collect();
     let objects = "Objects by margin, for each bucket that has degraded objects";
     numbers(registry, "bucket_objects_by_margin", objects, each(&buckets, |count| count.objects));
     let bytes =
@@ -32,12 +32,12 @@ pub fn register(registry: &mut Registry, status: &Status) {
     numbers(registry, "bucket_bytes_by_margin", bytes, each(&buckets, |count| count.bytes));
 }
 
-fn by_margin(tally: &Tally, labels: &[(&'static str, &str)]) -> Vec<(Labels, Count)> {
-    let Tally { whole, by_margin, unreachable, lost } = tally;
+fn by_margin(tally: &RedundancyCounts, labels: &[(&'static str, &str)]) -> Vec<(Labels, ObjectCount)> {
+    let RedundancyCounts { healthy: whole, by_margin, unreachable, lost } = tally;
     let ends = [("healthy", whole), ("unreachable", unreachable), ("lost", lost)];
     let ends = ends.into_iter().map(|(margin, count)| (margin.to_owned(), *count));
     let between = by_margin.iter().map(|(margin, count)| (margin.to_string(), *count));
-    let labelled = |(margin, count): (String, Count)| {
+    let labelled = |(margin, count): (String, ObjectCount)| {
         let mut labels: Labels = labels.iter().map(|&(name, value)| (name, value.to_owned())).collect();
         labels.push(("margin", margin));
         (labels, count)

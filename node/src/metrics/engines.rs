@@ -1,14 +1,14 @@
 //! Metrics of the local drives' storage engines: space, queues, latency and scrub progress.
 
+use cairn_admin_api::api::drive::EngineStats;
 use cairn_core::DriveId;
 use prometheus_client::registry::Registry;
 
-use crate::admin::status::Engine;
 use crate::metrics::table::{Labels, fractions, numbers, totals};
 
-pub fn register(registry: &mut Registry, engines: &[(DriveId, Engine)]) {
+pub fn register(registry: &mut Registry, engines: &[(DriveId, EngineStats)]) {
     let labels = |drive: &DriveId| -> Labels { vec![("drive", drive.to_string())] };
-    let each = |of: fn(&Engine) -> u64| engines.iter().map(move |(drive, engine)| (labels(drive), of(engine)));
+    let each = |of: fn(&EngineStats) -> u64| engines.iter().map(move |(drive, engine)| (labels(drive), of(engine)));
     numbers(registry, "engine_chunks", "Chunks stored on a drive", each(|engine| engine.chunks));
     numbers(registry, "engine_live_bytes", "Bytes used by live chunks", each(|engine| engine.live_bytes));
     numbers(
@@ -35,7 +35,7 @@ pub fn register(registry: &mut Registry, engines: &[(DriveId, Engine)]) {
         registry,
         "engine_reads_in_flight",
         "Reads in progress on the device",
-        each(|engine| engine.load.reads_under_way),
+        each(|engine| engine.load.reads_in_flight),
     );
     numbers(registry, "engine_reads_waiting", "Reads waiting in the queue", each(|engine| engine.load.reads_waiting));
     let damaged = "Damaged chunks found at startup";
@@ -43,7 +43,7 @@ pub fn register(registry: &mut Registry, engines: &[(DriveId, Engine)]) {
     let damaged = "Damaged chunks found since startup, whether repaired or not";
     numbers(registry, "engine_damaged_chunks", damaged, each(|engine| engine.damaged_chunks));
     let lacks = "Recommended features that the filesystem lacks";
-    numbers(registry, "engine_filesystem_warnings", lacks, each(|engine| engine.filesystem_lacks.len() as u64));
+    numbers(registry, "engine_filesystem_warnings", lacks, each(|engine| engine.filesystem_warnings.len() as u64));
     latencies(registry, engines);
     let scrubs = || engines.iter().filter_map(|(drive, engine)| Some((labels(drive), engine.scrub?)));
     let pass = scrubs().map(|(labels, scrub)| (labels, scrub.pass));
@@ -67,7 +67,7 @@ pub fn register(registry: &mut Registry, engines: &[(DriveId, Engine)]) {
 }
 
 /// Registers operation counts and recent latency quantiles.
-fn latencies(registry: &mut Registry, engines: &[(DriveId, Engine)]) {
+fn latencies(registry: &mut Registry, engines: &[(DriveId, EngineStats)]) {
     let of = |drive: &DriveId, operation: &String| -> Labels {
         vec![("drive", drive.to_string()), ("operation", operation.clone())]
     };

@@ -1,14 +1,13 @@
 //! Metrics of repair jobs and their rate limits.
 
-use cairn_repair::jobs::Job;
+use cairn_admin_api::api::repair::Job;
+use cairn_admin_api::api::repair::RepairStatus;
 use prometheus_client::registry::Registry;
 
-use crate::admin::status::Repair;
-use crate::format::job_name;
 use crate::metrics::table::{Labels, number, numbers, totals};
 
-pub fn register(registry: &mut Registry, repair: &Repair) {
-    let labels = |job: &Job| -> Labels { vec![("job", job_name(job.kind).to_owned())] };
+pub fn register(registry: &mut Registry, repair: &RepairStatus) {
+    let labels = |job: &Job| -> Labels { vec![("job", job.kind.to_string())] };
     let each = |of: fn(&Job) -> Option<u64>| {
         repair.jobs.iter().filter_map(move |job| of(job).map(|value| (labels(job), value)))
     };
@@ -28,7 +27,7 @@ pub fn register(registry: &mut Registry, repair: &Repair) {
     let seconds = "Estimated time remaining, at the rate of the last minute";
     numbers(registry, "repair_job_seconds_left", seconds, each(|job| job.seconds_left));
     let waits = "Whether a job is blocked; `cairn repair status` shows why";
-    numbers(registry, "repair_job_blocked", waits, each(|job| Some(u64::from(job.waits.is_some()))));
+    numbers(registry, "repair_job_blocked", waits, each(|job| Some(u64::from(job.blocked_by.is_some()))));
     number(registry, "repair_paused", "Whether an operator has paused repair", u64::from(repair.paused));
     let bound = repair.throttle.bytes_per_second_max.map(|bound| (Labels::new(), bound));
     numbers(registry, "repair_bytes_per_second_max", "Repair rate limit set by an operator", bound);

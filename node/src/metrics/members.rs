@@ -1,11 +1,11 @@
 //! The replication lag of each Raft member. Only the leader knows and reports it.
 
+use cairn_admin_api::api::raft::RaftMember;
 use prometheus_client::registry::Registry;
 
-use crate::admin::raft::Member;
 use crate::metrics::table::numbers;
 
-pub fn register(registry: &mut Registry, members: &[Member]) {
+pub fn register(registry: &mut Registry, members: &[RaftMember]) {
     let behind = members.iter().filter_map(|member| {
         let labels = vec![("member", member.member.to_string()), ("node", member.node.clone())];
         Some((labels, member.lag?))
@@ -18,22 +18,12 @@ mod tests {
     use cairn_core::WallTime;
 
     use super::*;
-    use crate::admin::status::certificates::Ends;
+    use crate::peers::certificates::Ends;
     use crate::metrics::certificates;
 
     #[test]
     fn member_lag_and_certificate_expiry_are_exported_and_documented() {
-        let member = |member, lag| Member {
-            address: None,
-            member,
-            node: format!("node-{member}"),
-            part: "votes".to_owned(),
-            matched_index: lag,
-            lag,
-            heard_ms_ago: None,
-            astray: false,
-            kept_from_voting: false,
-        };
+        let member = |member, lag| RaftMember { member, node: format!("node-{member}"), matched_index: lag, lag, ..RaftMember::default() };
         let mut registry = Registry::default();
         register(&mut registry, &[member(1, Some(0)), member(2, Some(70)), member(3, None)]);
         let day = 24 * 60 * 60 * 1000;

@@ -8,7 +8,7 @@ use cairn_core::{NodeId, follow};
 use crate::peers::secret_manager::Doorkeeper;
 
 /// The local node, its peers and the connections to them.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Outlook {
     pub me: Me,
     /// What this node announces in gossip.

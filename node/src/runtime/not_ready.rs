@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_admin_api::api::node::Node;
 use cairn_core::admission::Slots;
 use cairn_gateway::admin::diagnostics::{self, LocalCaller};
 use cairn_gateway::signature_v4::usual::Circumstances;
@@ -25,9 +26,7 @@ use hyper_util::server::conn::auto;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::admin::report_body;
-use crate::admin::status::Node;
-use crate::admin::status::quorum::LocalState;
+use crate::admin::status::quorum::{LocalState, report_body};
 use crate::runtime::startup::{Opened, Phase, Startup};
 
 /// The most connections at a time. One more displaces the oldest connection of the source address that has the most.
