@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn::client::signature::{self, Request};
+use cairn_admin_api::client::signature::{self, Request};
 use cairn_core::Clock;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
@@ -16,7 +16,8 @@ use cairn_lsm::SledOverlays;
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::drives::dev_layout;
 use cairn_node::runtime::root_key::RootKeySources;
-use cairn_node::runtime::{Assembly, Parts};
+use cairn_node::environment::Parts;
+use cairn_node::runtime::{Assembly};
 use cairn_repair::RepairConfig;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use http_body_util::{BodyExt, Full};
@@ -34,7 +35,7 @@ async fn start(dir: &Path) -> Assembly {
         clock: SystemClock::start(),
         entropy: SystemEntropy::shared(),
         shell: Shell::Thread,
-        history: cairn_node::config::log_retention::History::default(),
+        log_retention: cairn_node::config::log_retention::History::default(),
     };
     let cluster = ClusterFile::draw(&SystemEntropy);
     Assembly::start(
@@ -52,9 +53,10 @@ async fn start(dir: &Path) -> Assembly {
 
 async fn send(assembly: &Assembly, clock: &dyn Clock, method: &str, path: &str, body: Bytes) -> usize {
     let host = "127.0.0.1:9000";
-    let asked = Request { method, host, path, query: "", has_body: !body.is_empty() };
+    let asked = Request { method, host, path, query: "", body: body.is_empty().then_some(&[]) };
     let mut request = http::Request::builder().method(method).uri(path).header("content-length", body.len());
-    for (name, value) in signature::sign(asked, assembly.credentials(), clock.wall()) {
+    let key = assembly.credentials();
+    for (name, value) in signature::sign(asked, &key.access_key, &key.secret_key, clock.wall()) {
         request = request.header(name, value);
     }
     let request = request.body(Full::new(body)).expect("a well-formed request");

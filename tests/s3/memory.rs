@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use cairn::client::signature::{self, Request};
+use cairn_admin_api::client::signature::{self, Request};
 use cairn_core::Clock as _;
 use cairn_core::clock::SystemClock;
 use futures::future::join_all;
@@ -43,8 +43,9 @@ async fn sixty_four_uploads_that_promise_a_gibibyte_and_break_off_stay_below_one
     let host = server.endpoint().trim_start_matches("http://").to_owned();
     let uploads = (0..UPLOADS).map(|number| {
         let (host, path) = (&host, format!("/stones/{number}"));
-        let asked = Request { method: "PUT", host, path: &path, query: "", has_body: true };
-        let signed = signature::sign(asked, &server.credentials(), SystemClock::start().wall());
+        let asked = Request { method: "PUT", host, path: &path, query: "", body: None };
+        let key = server.credentials();
+        let signed = signature::sign(asked, &key.access_key, &key.secret_key, SystemClock::start().wall());
         let mut head = format!("PUT {path} HTTP/1.1\r\ncontent-length: {PROMISED_BYTES}\r\n");
         signed.iter().for_each(|(name, value)| head.push_str(&format!("{name}: {value}\r\n")));
         head.push_str("\r\n");

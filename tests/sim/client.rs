@@ -1,7 +1,7 @@
 //! A client of a gateway in the same process: the requests are signed and answered as over a socket, and there is none.
 
 use bytes::Bytes;
-use cairn::client::signature::{self, Request};
+use cairn_admin_api::client::signature::{self, Request};
 use cairn_core::Clock;
 use cairn_core::clock::SystemClock;
 use cairn_gateway::Gateway;
@@ -74,9 +74,10 @@ impl Client {
         body: Bytes,
     ) -> (u16, http::HeaderMap, Bytes) {
         let host = "127.0.0.1:9000";
-        let asked = Request { method, host, path, query, has_body: !body.is_empty() };
+        let asked = Request { method, host, path, query, body: body.is_empty().then_some(&[]) };
         // Signatures are judged by the machine's own calendar, and nothing of them is kept.
-        let signed = signature::sign(asked, &self.credentials, SystemClock::start().wall());
+        let key = &self.credentials;
+        let signed = signature::sign(asked, &key.access_key, &key.secret_key, SystemClock::start().wall());
         let mark = if query.is_empty() { "" } else { "?" };
         let mut request = http::Request::builder().method(method).uri(format!("{path}{mark}{query}"));
         for (name, value) in signed {

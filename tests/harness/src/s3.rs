@@ -2,7 +2,7 @@
 //! "may have happened", never "failed".
 
 use bytes::Bytes;
-use cairn::client::signature::{self, Request};
+use cairn_admin_api::client::signature::{self, Request};
 use cairn_core::Clock;
 use cairn_core::clock::SystemClock;
 use cairn_node::config::credentials::Credentials;
@@ -70,8 +70,9 @@ impl S3 {
     ) -> Answer {
         let host = self.endpoint.trim_start_matches("http://");
         let path = encode(path);
-        let asked = Request { method, host, path: &path, query, has_body: !body.is_empty() };
-        let signed = signature::sign(asked, &self.credentials, SystemClock::start().wall());
+        let asked = Request { method, host, path: &path, query, body: body.is_empty().then_some(&[]) };
+        let key = &self.credentials;
+        let signed = signature::sign(asked, &key.access_key, &key.secret_key, SystemClock::start().wall());
         let mark = if query.is_empty() { "" } else { "?" };
         let mut request = hyper::Request::builder().method(method).uri(format!("{}{path}{mark}{query}", self.endpoint));
         for (name, value) in signed.iter().map(|(name, value)| (*name, value.as_str())).chain(headers.iter().copied()) {
