@@ -29,7 +29,8 @@ use bytes::Bytes;
 use cairn_cluster::Service;
 use cairn_cluster::service::{Declined, Failure, Reply, Request};
 use cairn_core::{Clock, ClusterId, Drives, Entropy};
-use cairn_gateway::{AdminApi, SecretSealer};
+use cairn_gateway::AdminApi;
+use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, MetadataNode};
 use cairn_repair::{FaultQueue, Meter, Pace};
 use futures::future::BoxFuture;
@@ -57,7 +58,7 @@ pub struct AdminParts {
     /// The local drives.
     pub own: Arc<OwnDrives>,
     /// Encrypts and decrypts secret keys.
-    pub sealer: SecretSealer,
+    pub sealer: SecretCipher,
     /// Adds drives; `None` if this node has no storage role.
     pub newcomers: Option<Arc<Newcomers>>,
     /// The findings and progress of the repair daemon.

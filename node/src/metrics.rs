@@ -50,7 +50,7 @@ impl Metrics {
         let mut registry = Registry::default();
         process::register(&mut registry);
         let cairn = registry.sub_registry_with_prefix("cairn");
-        self.gateway.traffic().register(cairn);
+        self.gateway.metrics().register(cairn);
         let ready = self.gateway.ready().await.is_ok();
         table::number(cairn, "ready", "Whether this node is ready to serve requests", u64::from(ready));
         let status = if ready { self.status().await } else { Err("the node is not ready".to_owned()) };
@@ -89,7 +89,7 @@ impl Metrics {
     }
 
     /// The result of a load balancer's readiness probe.
-    pub async fn tell_ready(&self) -> Result<(), String> {
-        self.gateway.tell_ready().await
+    pub async fn probe_ready(&self) -> Result<(), String> {
+        self.gateway.probe_ready().await
     }
 }

@@ -31,7 +31,8 @@ use std::time::Duration;
 use cairn_admin_api::api::status::undecryptable_keys_advice;
 use cairn_cluster::Standing;
 use cairn_core::{Drives, Geometry, NodeId};
-use cairn_gateway::{Gateway, GatewayConfig, SecretSealer, Surroundings};
+use cairn_gateway::{Gateway, GatewayConfig, GatewayDeps};
+use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, MemberStatus, MetadataNode, NodeFailure};
 use cairn_oplog::Orders;
 use cairn_repair::daemon::RepairParts;
@@ -261,7 +262,7 @@ impl Assembly {
         });
         let certificates =
             Certificates { s3: gateway.tls.clone(), nodes: outlook.as_ref().map(|outlook| outlook.pool.clone()) };
-        let sealer = SecretSealer::new(rooms.secret().expose());
+        let sealer = SecretCipher::new(rooms.secret().expose());
         notices.extend(undecryptable_keys_advice(sealer.count_undecryptable(&client.read_stale())?));
         let repair_service = RepairService { meter: meter.clone(), pace: pace.clone(), damage: damage.clone() };
         let admin = Arc::new(Admin::new(AdminParts {
@@ -286,7 +287,7 @@ entropy: parts.entropy.clone(),
             ties.introducing.show(certificates, drives.clone(), own.clone());
             ties.introducing.be_ready(true);
         }
-        let surroundings = Surroundings {
+        let surroundings = GatewayDeps {
             cluster: rooms.cluster(),
             node: rooms.node(),
             secret: *rooms.secret().expose(),
@@ -300,7 +301,7 @@ entropy: parts.entropy.clone(),
         };
         let connections_max = file_limit::connections_max(gateway.connections_max);
         let gateway = Gateway::new(GatewayConfig { connections_max, ..gateway }, surroundings)?;
-        pace.give_way_to(gateway.traffic().foreground().clone());
+        pace.give_way_to(gateway.metrics().foreground().clone());
         let standard = topology::standard(&client).await?;
         let keeping = writable.then(|| Keeping::start(log_drives, own.clone()));
         Ok(Self {
@@ -399,12 +400,12 @@ entropy: parts.entropy.clone(),
     /// If the process is `exiting`, it first reports itself as not ready and gives load balancers time to notice, until
     /// `interrupt` completes. Before an in-process restart there is no such delay, and new connections wait in the
     /// listen queue.
-    pub async fn take_leave(&self, serving: Option<Serving>, ends: bool, hurried: impl Future<Output = ()>) -> usize {
+    pub async fn begin_shutdown(&self, serving: Option<Serving>, ends: bool, hurried: impl Future<Output = ()>) -> usize {
         if ends {
-            self.gateway.take_leave();
+            self.gateway.begin_shutdown();
             self.hand_over().await;
         } else {
-            self.gateway.hurry();
+            self.gateway.skip_drain_delay();
         }
         match serving {
             Some(serving) => serving.stop(hurried).await,
@@ -501,7 +502,7 @@ impl Serving {
         let ended = tokio::select! {
             ended = &mut task => ended,
             () = hurried => {
-                gateway.hurry();
+                gateway.skip_drain_delay();
                 task.await
             }
         };

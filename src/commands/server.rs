@@ -109,7 +109,7 @@ mod tests {
         let from_file = resolve(&["--config", file]).unwrap();
         assert_eq!(from_file.drives, [home.path().join("a"), PathBuf::from("/b")]);
         assert_eq!((from_file.listen.port(), from_file.signature_v2), (80, false));
-        assert_eq!(from_file.balancer_patience, Duration::from_secs(3));
+        assert_eq!(from_file.drain_delay, Duration::from_secs(3));
         assert_eq!(from_file.master_keys, Some(home.path().join("keys")));
         assert_eq!(from_file.state, Path::new(STATE_USUAL));
         assert_eq!(from_file.metrics.map(|metrics| metrics.port()), Some(81));

@@ -36,7 +36,7 @@ pub struct DevArgs {
     #[command(flatten)]
     pub tls: TlsArgs,
     #[command(flatten)]
-    pub history: History,
+    pub log_retention: History,
     /// Fault injection: crash when repair reaches this failpoint
     #[arg(long, hide = true, value_name = "FAILPOINT", conflicts_with = "processes")]
     pub crash_at: Option<cairn_repair::moments::Moment>,

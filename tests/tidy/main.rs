@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 700;
 
 /// What each crate may depend on. Arrows run one way; tests and benches may use what they like.
-const ARROWS: [(&str, &[&str]); 15] = [
+const ARROWS: [(&str, &[&str]); 19] = [
     ("cairn-core", &[]),
     ("cairn-loadgen", &["cairn-core"]),
     ("cairn-journal", &["cairn-core"]),
@@ -23,8 +23,34 @@ const ARROWS: [(&str, &[&str]); 15] = [
     ("cairn-lsm", &["cairn-core", "cairn-journal"]),
     ("cairn-metadata", &["cairn-core", "cairn-journal", "cairn-state-machine", "cairn-oplog", "cairn-lsm"]),
     ("cairn-placement", &["cairn-core", "cairn-erasure", "cairn-state-machine", "cairn-metadata"]),
-    ("cairn-gateway", &["cairn-core", "cairn-erasure", "cairn-state-machine", "cairn-metadata", "cairn-placement"]),
+    ("cairn-md5", &[]),
+    ("cairn-iam", &["cairn-core", "cairn-state-machine"]),
+    (
+        "cairn-objects",
+        &[
+            "cairn-core",
+            "cairn-erasure",
+            "cairn-md5",
+            "cairn-state-machine",
+            "cairn-metadata",
+            "cairn-placement",
+            "cairn-iam",
+        ],
+    ),
+    (
+        "cairn-gateway",
+        &[
+            "cairn-core",
+            "cairn-erasure",
+            "cairn-md5",
+            "cairn-state-machine",
+            "cairn-metadata",
+            "cairn-iam",
+            "cairn-objects",
+        ],
+    ),
     ("cairn-repair", &["cairn-core", "cairn-erasure", "cairn-state-machine", "cairn-metadata", "cairn-placement"]),
+    ("cairn-admin-api", &["cairn-core"]),
     (
         "cairn-node",
         &[
@@ -33,6 +59,8 @@ const ARROWS: [(&str, &[&str]); 15] = [
             "cairn-core",
             "cairn-erasure",
             "cairn-gateway",
+            "cairn-iam",
+            "cairn-objects",
             "cairn-journal",
             "cairn-lsm",
             "cairn-metadata",
@@ -43,7 +71,7 @@ const ARROWS: [(&str, &[&str]); 15] = [
             "cairn-storage-node",
         ],
     ),
-    ("cairn-harness", &["cairn", "cairn-core", "cairn-journal", "cairn-node"]),
+    ("cairn-harness", &["cairn", "cairn-admin-api", "cairn-core", "cairn-journal", "cairn-node"]),
 ];
 
 fn root() -> &'static Path {
@@ -153,26 +181,21 @@ fn files_and_tests_that_the_documents_name_are_there() {
 }
 
 #[test]
-fn every_call_of_the_administration_is_on_its_page() {
+fn admin_api_page_lists_exactly_the_endpoints() {
     let page = fs::read_to_string(root().join("docs/operations/admin-api.md")).unwrap();
-    let mut calls = 0;
-    for path in files(".rs").iter().filter(|path| path.starts_with(root().join("src"))) {
-        let text = fs::read_to_string(path).unwrap();
-        for call in text.split("_PATH: &str = \"/.cairn/v1/").skip(1).filter_map(|rest| rest.split('"').next()) {
-            assert!(page.contains(&format!("| `{call}` |")), "{call} of {} is not there", shown(path));
-            calls += 1;
-        }
-    }
-    assert!(calls > 15, "{calls}");
+    let rows = page.lines().filter(|line| ["GET", "POST", "DELETE"].iter().any(|method| line.starts_with(&format!("| `{method}`"))));
+    let listed: Vec<_> = rows.map(|row| row.split('`').skip(1).step_by(2).take(2).collect::<Vec<_>>()).collect();
+    let endpoints: Vec<_> = cairn_admin_api::endpoints::ALL.iter().map(|route| [route.method.as_str(), route.path]).collect();
+    assert_eq!(listed, endpoints);
 }
 
 #[test]
 fn gateway_resolves_bucket_names_only_during_authorization() {
     // CORS rules and website configurations are public.
-    let allowed = ["gateway/src/authority/decision.rs", "gateway/src/cors.rs", "gateway/src/website.rs"];
+    let allowed = ["gateway/src/authz/decision.rs", "gateway/src/web/cors.rs", "gateway/src/web/website.rs"];
     let resolves = |path: &&PathBuf| {
         let text = fs::read_to_string(path).unwrap();
-        path.starts_with(root().join("gateway/src"))
+        ["gateway/src", "gateway/iam", "gateway/objects"].iter().any(|dir| path.starts_with(root().join(dir)))
             && (text.contains("bucket_by_name") || text.contains("BucketNameRow"))
     };
     assert_eq!(files(".rs").iter().filter(resolves).map(|path| shown(path)).collect::<Vec<_>>(), allowed);

@@ -1,7 +1,7 @@
 //! Who may do what over HTTP: owners, users, the public; lists, policies, and what is kept from the public.
 
 use cairn_core::ClusterId;
-use cairn_gateway::authority::user_id;
+use cairn_iam::user_id;
 
 use crate::support::client::{Answer, Ask, Http};
 use crate::support::signer::Signer;
@@ -369,25 +369,4 @@ async fn where_the_owner_owns_all_lists_count_for_nothing() {
     as_nobody(http, "GET", "/bucket/k").await.ok();
     let made = http.ask("PUT", "/enforced").header("x-amz-object-ownership", "BucketOwnerEnforced");
     made.header("x-amz-acl", "public-read").send().await.refused(400, "InvalidBucketAclWithObjectOwnership");
-}
-
-#[tokio::test]
-async fn users_are_made_and_removed_by_root() {
-    let server = server().await;
-    let http = &server.http;
-    let made = http.ask("POST", "/.cairn/v1/users").send().await.ok();
-    let user: serde_json::Value = serde_json::from_slice(&made.body).unwrap();
-    let text = |name: &str| user[name].as_str().unwrap().to_owned();
-    let signer = || Signer::new(&text("access_key"), &text("secret_key"));
-    let as_new = |method: &'static str, target: &'static str| http.ask(method, target).signer(signer());
-    assert_eq!(as_new("GET", "/").send().await.ok().xml("ID"), Some(text("id")));
-    as_new("GET", "/bucket/k").send().await.refused(403, "AccessDenied");
-    as_new("POST", "/.cairn/v1/users").send().await.refused(403, "AccessDenied");
-    let listed = http.get("/.cairn/v1/users").await.ok();
-    let listed = String::from_utf8(listed.body.to_vec()).unwrap();
-    assert!(listed.contains(&text("id")) && !listed.contains(&text("secret_key")), "{listed}");
-    let target = format!("/.cairn/v1/users/{}", text("access_key"));
-    assert_eq!(http.delete(&target).await.status, 204);
-    assert_eq!(http.delete(&target).await.status, 404);
-    as_new("GET", "/").send().await.refused(403, "InvalidAccessKeyId");
 }

@@ -2,7 +2,7 @@
 
 use cairn_admin_api::api::bucket::{Bucket, BucketLimit, BucketLimitRequest, BucketPage, ListBucketsRequest, SetBucketLimitRequest, SetQuotaRequest};
 use cairn_core::{BucketId, BucketName};
-use cairn_gateway::authority::user_id;
+use cairn_iam::user_id;
 use cairn_metadata::{Client, View, query};
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Versioning};

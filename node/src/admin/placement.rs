@@ -11,7 +11,6 @@ use cairn_core::{
     BucketName, ChunkError, ChunkName, DriveId, Drives, ExtentId, LogIndex, NodeId, ObjectKey, StripeId, VersionId,
     WriteId,
 };
-use cairn_gateway::names;
 use cairn_metadata::query::{self, LocatedPlace};
 use cairn_placement::{Layout, Topology};
 use cairn_state_machine::operation::VersionChoice;
@@ -112,7 +111,7 @@ fn locate(
             object = Some(PlacedObject {
                 bucket: bucket.to_string(),
                 key: key.as_str().to_owned(),
-                version: names::version_id(version.version, version.null),
+                version: cairn_objects::format_version_id(version.version, version.null),
                 bytes: attributes.size,
                 profile: profile.geometry.to_string(),
                 class: profile.class,

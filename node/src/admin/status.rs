@@ -20,7 +20,7 @@ use cairn_admin_api::api::drive::EngineStats;
 use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
 use cairn_cluster::Standing;
 use cairn_core::{ChunkStore as _, Clock, DriveId, Drives};
-use cairn_gateway::SecretSealer;
+use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, MetadataNode};
 use cairn_repair::{FaultQueue, Meter, Pace};
 
@@ -54,7 +54,7 @@ pub struct StatusService {
     pub outlook: Option<Outlook>,
     pub(super) client: Client,
     pub(super) drives: Arc<Drives>,
-    sealer: SecretSealer,
+    sealer: SecretCipher,
     meter: Meter,
     pace: Arc<Pace>,
     faults: Arc<FaultQueue>,

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use cairn_admin_api::api::unreadable::{UnreadablePage, UnreadableRequest, UnreadableVersion};
 use cairn_core::{BucketId, Clock};
-use cairn_gateway::names;
 use cairn_metadata::{Client, View};
 use cairn_repair::exposure::walk::{Seen, Walk};
 use cairn_repair::{Away, Meter, Standing};
@@ -126,7 +125,7 @@ fn describe(entry: &Seen<'_>, bucket: String) -> UnreadableVersion {
     UnreadableVersion {
         bucket,
         key: entry.key.as_str().to_owned(),
-        version: names::version_id(entry.version.version, entry.version.null),
+        version: cairn_objects::format_version_id(entry.version.version, entry.version.null),
         latest: entry.newest,
         bytes: entry.bytes,
         modified: timestamp(entry.version.modified),

@@ -8,8 +8,8 @@ use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use cairn_admin_api::api::user::{ListUsersRequest, User, UserCredentials, UserPage, UserRequest};
 use cairn_admin_api::{ApiError, Empty, ErrorCode};
 use cairn_core::{ClusterId, Entropy};
-use cairn_gateway::SecretSealer;
-use cairn_gateway::authority::user_id;
+use cairn_iam::SecretCipher;
+use cairn_iam::user_id;
 use cairn_metadata::Client;
 use cairn_state_machine::row::{Table, table_end};
 use cairn_state_machine::rows::access_key::AccessKeyRow;
@@ -26,7 +26,7 @@ const PAGE_MAX: usize = 1000;
 pub(super) struct Users {
     cluster: ClusterId,
     client: Client,
-    sealer: SecretSealer,
+    sealer: SecretCipher,
     entropy: Arc<dyn Entropy>,
 }
 
@@ -82,7 +82,7 @@ impl Users {
 
     /// `None` for a usable root key, which can be neither listed nor deleted.
     fn describe(&self, access_key: &str, row: &AccessKeyRow) -> Option<User> {
-        let undecryptable = self.sealer.open(access_key, &row.sealed_secret).is_err();
+        let undecryptable = self.sealer.decrypt(access_key, &row.sealed_secret).is_err();
         (!row.root || undecryptable).then(|| User { id: user_id(self.cluster, access_key), access_key: access_key.to_owned(), undecryptable })
     }
 
@@ -91,7 +91,7 @@ impl Users {
         let mut random = Zeroizing::new([0; 30]);
         self.entropy.fill(&mut *random);
         let user = UserCredentials { id: user_id(self.cluster, &access_key), access_key, secret_key: BASE64.encode(&random[..]) };
-        let encrypted = self.sealer.seal(&user.access_key, &user.secret_key, &*self.entropy).map_err(unavailable)?;
+        let encrypted = self.sealer.encrypt(&user.access_key, &user.secret_key, &*self.entropy).map_err(unavailable)?;
         let put = Operation::PutAccessKey { id: user.access_key.clone(), sealed_secret: encrypted.into(), root: false };
         match &self.client.propose(vec![put]).await?[..] {
             [Outcome::Done] => Ok(user),

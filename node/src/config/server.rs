@@ -66,7 +66,7 @@ pub struct ServerConfig {
     /// Whether SigV2 requests are accepted.
     pub signature_v2: bool,
     /// How long S3 is still served after a shutdown signal, if a load balancer polls readiness.
-    pub balancer_patience: Duration,
+    pub drain_delay: Duration,
     /// The master key file for encryption at rest. Without it only SSE-C is available.
     pub master_keys: Option<PathBuf>,
     /// The certificate for S3. Without it S3 is served over plain HTTP.
@@ -106,9 +106,9 @@ impl ServerConfig {
             metrics: args.metrics.or(file.metrics),
             state: args.state.clone().or(file.state).unwrap_or_else(|| PathBuf::from(STATE_USUAL)),
             signature_v2: !args.no_signature_v2 && file.signature_v2.unwrap_or(true),
-            balancer_patience: file
+            drain_delay: file
                 .shutdown_delay_seconds
-                .map_or(GatewayConfig::default().balancer_patience, Duration::from_secs),
+                .map_or(GatewayConfig::default().drain_delay, Duration::from_secs),
             master_keys: args.master_keys.clone().or(file.master_keys),
             tls: args.tls.clone().or(file.tls),
             log_retention: args.log_retention.or(file.log_retention),

@@ -17,14 +17,14 @@ use cairn_core::units::MIB;
 use cairn_core::{BucketName, ChunkStore as _, ClusterId, DriveId, Geometry, NodeId};
 use cairn_erasure::CodingPool;
 use cairn_erasure::testing::{DriveFault, FaultLog, MemoryDrives};
-use cairn_gateway::{AdminApi, Gateway, GatewayConfig, SecretSealer, Surroundings};
+use cairn_gateway::{AdminApi, Gateway, GatewayConfig, GatewayDeps};
+use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, query};
 use cairn_state_machine::operation::{NewDrive, ProfileChange};
 use cairn_state_machine::rows::config::{BucketConfig, BucketProfile};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{FUNCTION_VERSION, Operation, Outcome, Row, RowSource, Table};
-use http::{Method, StatusCode};
 use md5::{Digest as _, Md5};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -60,10 +60,12 @@ struct Echo;
 
 #[async_trait::async_trait]
 impl AdminApi for Echo {
-    async fn call(&self, method: &Method, path: &str, query: &str, body: Bytes) -> (StatusCode, Bytes) {
+    async fn call(&self, request: http::Request<Bytes>) -> http::Response<Bytes> {
+        let (method, uri, body) = (request.method(), request.uri(), request.body());
+        let (path, query) = (&uri.path()[cairn_gateway::ADMIN_PREFIX.len()..], uri.query().unwrap_or_default());
         assert_ne!(path, "panic", "a test requested this panic");
         let text = format!(r#"{{"asked": "{method} {path}?{query}", "bytes": {}}}"#, body.len());
-        (StatusCode::OK, text.into())
+        http::Response::builder().header("content-type", "application/json").body(text.into()).unwrap()
     }
 }
 
@@ -79,9 +81,9 @@ impl Server {
     /// In a cluster where some nodes know no later version of the state machine's function than this.
     pub async fn among(function: u8, drive_count: usize, config: GatewayConfig) -> Self {
         let drives = MemoryDrives::new(drive_count);
-        let sealer = SecretSealer::new(&CLUSTER_SECRET);
+        let sealer = SecretCipher::new(&CLUSTER_SECRET);
         let entropy = SeededEntropy::new(1);
-        let sealed = |id: &str, secret: &str| sealer.seal(id, secret, &*entropy).unwrap().into();
+        let sealed = |id: &str, secret: &str| sealer.encrypt(id, secret, &*entropy).unwrap().into();
         let form = Operation::Form {
             cluster: ClusterId(5),
             node: NODE,
@@ -105,7 +107,7 @@ impl Server {
         let (metadata, kept) = metadata::start(NODE, form, function).await;
         metadata.propose(vec![other]).await.unwrap();
         let faults = Arc::new(FaultLog::default());
-        let surroundings = Surroundings {
+        let surroundings = GatewayDeps {
             cluster: ClusterId(5),
             node: NODE,
             secret: CLUSTER_SECRET,
