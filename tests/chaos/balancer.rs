@@ -61,7 +61,7 @@ fn tell_to_end(server: &Server) {
 async fn a_server_behind_a_balancer_ends_and_no_client_sees_it() {
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join("server.toml");
-    std::fs::write(&file, format!("balancer_seconds = {BALANCER_SECONDS}\n")).unwrap();
+    std::fs::write(&file, format!("shutdown_delay_seconds = {BALANCER_SECONDS}\n")).unwrap();
     let drives = ["one", "two", "three"].map(|name| home.path().join(name));
     let launch = Launch::server(CAIRN, &home.path().join("state"), &drives);
     let server = launch.args(&["--form", "--config", file.to_str().unwrap()]).start();

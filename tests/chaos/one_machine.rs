@@ -205,7 +205,7 @@ fn what_is_not_this_machines_is_refused_in_one_line() {
     copied(&drives[1], &at("copy"));
     refused(&with(at("copy")), &["disk-2", "copy"]);
     std::os::unix::fs::symlink(&drives[0], at("link")).unwrap();
-    refused(&with(at("link")), &["link", "one directory"]);
+    refused(&with(at("link")), &["link", "the same directory"]);
     fs::create_dir(at("foreign")).unwrap();
     fs::write(at("foreign").join("holiday.jpg"), b"mine").unwrap();
     refused(&with(at("foreign")), &["foreign", "holiday.jpg"]);

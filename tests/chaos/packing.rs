@@ -168,7 +168,7 @@ fn log_begins(cluster: &Cluster, node: &Node) -> Option<u64> {
 async fn small_objects_are_packed_across_a_change_of_leader_and_reach_the_old_one_by_a_snapshot() {
     let home = tempfile::tempdir().unwrap();
     let mut generator = Seed::take("packing in a cluster").generator();
-    let mut cluster = Cluster::of(Launch::dev(CAIRN, &home.path().join("data")).args(&["--history-mib", "0"]), 3);
+    let mut cluster = Cluster::of(Launch::dev(CAIRN, &home.path().join("data")).args(&["--log-retention-mib", "0"]), 3);
     cluster.wait_until("three voters", PATIENCE, |status| status["metadata"]["voters"] == 3);
     let leader = cluster.leader();
     let others: Vec<Node> = cluster.nodes().into_iter().filter(|node| *node != leader).collect();

@@ -76,7 +76,7 @@ async fn a_scraper_hears_what_was_asked_and_how_safe_it_is() {
     assert_eq!(value(&text, "cairn_metadata_survives_drives"), 2.0);
     assert!(value(&text, "cairn_disk_syncs_total") >= 9.0, "each of three objects is synced on three drives");
     assert!(value(&text, "process_resident_memory_bytes") > 1e6);
-    let sound = |line: &&str| line.starts_with("cairn_drive_sound{") && line.ends_with(" 1");
+    let sound = |line: &&str| line.starts_with("cairn_drive_healthy{") && line.ends_with(" 1");
     assert_eq!(text.lines().filter(sound).count(), 6);
     assert_eq!(text.lines().filter(|line| line.starts_with("cairn_engine_chunks{")).count(), 6);
     let key = server.credentials();

@@ -91,8 +91,11 @@ fn tell_if_asked() {
     static TOLD: OnceLock<()> = OnceLock::new();
     if std::env::var_os("RUST_LOG").is_some() {
         TOLD.get_or_init(|| {
-            let filter = tracing_subscriber::EnvFilter::from_default_env();
-            tracing_subscriber::fmt().with_env_filter(filter).without_time().with_writer(std::io::stderr).init();
+            use tracing_subscriber::prelude::*;
+            let filter = std::env::var("RUST_LOG").unwrap_or_default();
+            let filter: tracing_subscriber::filter::Targets = filter.parse().unwrap();
+            let format = tracing_subscriber::fmt::layer().without_time().with_writer(std::io::stderr);
+            tracing_subscriber::registry().with(format).with(filter).init();
         });
     }
 }

@@ -18,7 +18,8 @@ use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::log_retention::History;
 use cairn_node::drives::dev_layout;
 use cairn_node::runtime::root_key::RootKeySources;
-use cairn_node::runtime::{Assembly, Parts};
+use cairn_node::environment::Parts;
+use cairn_node::runtime::{Assembly};
 use cairn_repair::RepairConfig;
 use cairn_state_machine::Row as _;
 use cairn_state_machine::rows::quarantine::QuarantineRow;
@@ -132,7 +133,7 @@ impl World {
             clock,
             entropy: self.entropy.clone(),
             shell: Shell::Task,
-            history: History::default(),
+            log_retention: History::default(),
         };
         // The cluster file is on the system disk, which the simulation does not fail.
         let (cluster, root_key) = (ClusterFile::draw(&*SeededEntropy::new(1)), RootKeySources::default());

@@ -26,7 +26,7 @@ const DOCUMENTED: &str = "10.0.0.";
 
 /// What a node waits for on these machines: a test watches. For how long it may be away, a site says itself.
 const PATIENCE_OF_NODES: [(&str, u32); 3] =
-    [("session_seconds", 5), ("reshape_exposed_seconds", 5), ("reshape_rest_seconds", 5)];
+    [("session_seconds", 5), ("reencode_degraded_seconds", 5), ("reencode_all_seconds", 5)];
 
 /// How long a node may be away before its drives are given up, unless a test wants to look at it meanwhile.
 const GRACE_SECONDS: u32 = 5;

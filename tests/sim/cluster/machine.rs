@@ -22,10 +22,11 @@ use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::cluster_secret::ClusterSecret;
 use cairn_node::config::credentials::Credentials;
 use cairn_node::config::log_retention::History;
-use cairn_node::control::secret_manager::Doorkeeper;
+use cairn_node::peers::secret_manager::Doorkeeper;
 use cairn_node::peers::Hearing;
 use cairn_node::runtime::member::{MemberOptions, Roles};
-use cairn_node::runtime::{Assembly, Parts};
+use cairn_node::environment::Parts;
+use cairn_node::runtime::{Assembly};
 use cairn_repair::RepairConfig;
 use sha2::{Digest, Sha256};
 use tokio::time::sleep;
@@ -334,7 +335,7 @@ impl Machine {
             clock: self.clock.clone(),
             entropy: SeededEntropy::new(seed),
             shell: Shell::Task,
-            history: History::default(),
+            log_retention: History::default(),
         }
     }
 
