@@ -10,7 +10,7 @@ use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn::client::trust;
+use cairn_admin_api::client::Trust;
 use cairn_core::Clock;
 use cairn_core::clock::SystemClock;
 use cairn_harness::measure::{on_six_drives, spread};
@@ -78,7 +78,7 @@ async fn reads(server: &Server) -> f64 {
     let root = server.credentials();
     let key = Key { access_key: root.access_key.clone(), secret_key: root.secret_key.clone() };
     let clock: Arc<dyn Clock> = SystemClock::start();
-    let client = || S3Client::new(&endpoint, (key.clone(), trust::nobody()), "us-east-1", clock.clone());
+    let client = || S3Client::new(&endpoint, (key.clone(), Trust::plaintext()), "us-east-1", clock.clone());
     let mut clients: Vec<S3Client> = (0..CLIENTS).map(|_| client()).collect();
     let listed = clients[0]
         .send_buffered(S3Request::new(Method::GET, "/kept", "list-type=2&max-keys=1000"))

@@ -165,7 +165,7 @@ fn name(disk: &Path) -> &str {
 /// Takes a disk away, and waits until the server has noticed.
 fn lose(server: &Server, disk: &Path) {
     fs::remove_dir_all(disk).expect("the disk goes");
-    while !server.ask(&["status"]).0.contains(&format!("{}: takes no writes", name(disk))) {
+    while !server.ask(&["status"]).0.contains(&format!("{}: does not accept writes", name(disk))) {
         std::thread::sleep(Duration::from_millis(100));
     }
 }

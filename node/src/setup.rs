@@ -142,7 +142,7 @@ pub struct NodeDir(PathBuf);
 
 impl NodeDir {
     /// Fails if the directory already holds a node. Creates nothing.
-    pub fn look(dir: &Path) -> Result<Self, SetupError> {
+    pub fn new(dir: &Path) -> Result<Self, SetupError> {
         let dir = absolute(dir)?;
         let node = dir.join(NODE);
         if node.exists() { Err(SetupError::Exists(node)) } else { Ok(Self(dir)) }

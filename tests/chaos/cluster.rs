@@ -77,11 +77,11 @@ async fn any_two_nodes_may_be_killed_while_clients_write() {
         }
         let took = cluster.wait_until("back to what was promised", HEALING, |status| {
             status["fully_redundant"] == true
-                && status["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["standing"] == "alive"))
+                && status["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["liveness"] == "alive"))
                 && status["drives"]
                     .as_array()
                     .is_some_and(|drives| drives.iter().all(|drive| drive["state"] == "active"))
-                && status["data"]["stripes_reshaped"] == 0
+                && status["data"]["stripes_narrow"] == 0
         });
         println!("as it was after {took:?}");
         for node in cluster.nodes() {

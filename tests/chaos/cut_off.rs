@@ -67,7 +67,7 @@ fn is_recoded(server: &Server, class: &str) -> bool {
     let found: serde_json::Value =
         serde_json::from_str(&server.ask(&["profile", "ls", "--json"]).0).unwrap_or_default();
     let buckets = found["buckets"].as_array().cloned().unwrap_or_default();
-    buckets.iter().any(|of| of["bucket"] == BUCKET && of["recoded"] == true && of["class"] == class)
+    buckets.iter().any(|of| of["bucket"] == BUCKET && of["reencoded"] == true && of["class"] == class)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -104,7 +104,7 @@ async fn a_bucket_that_is_written_anew_outlives_an_end_at_any_moment() {
 /// How many stripes have another geometry than their profile's; none before they were counted.
 fn reshaped(server: &Server) -> Option<u64> {
     let status: serde_json::Value = serde_json::from_str(&server.ask(&["status", "--json"]).0).unwrap_or_default();
-    status["data"]["as_of_index"].as_u64().and(status["data"]["stripes_reshaped"].as_u64())
+    status["data"]["as_of_index"].as_u64().and(status["data"]["stripes_narrow"].as_u64())
 }
 
 /// Stripes are coded anew for more drives. Compaction takes the same steps, to the same geometry.

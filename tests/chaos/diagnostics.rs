@@ -204,7 +204,7 @@ fn an_unmounted_disk_has_no_free_space_and_a_remedy() {
     // What remains after a lazy unmount: an empty directory on another filesystem.
     fs::rename(&drives[2], home.path().join("detached")).unwrap();
     fs::create_dir(&drives[2]).unwrap();
-    let report = wait_for(|| server.ask(&["doctor"]).0, "takes no writes");
+    let report = wait_for(|| server.ask(&["doctor"]).0, "does not accept writes");
     let replace = format!("cairn drive replace {}", drives[2].display());
     assert!(report.contains("mounted") && report.contains(&replace), "{report}");
     assert_eq!(drive_at(&server, &drives[2])["available_bytes"], Value::Null);

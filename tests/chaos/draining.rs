@@ -85,7 +85,7 @@ async fn a_disk_is_drained_under_load_and_unplugged() {
     assert!(drives(&server).iter().all(|(label, _)| label != "disk-3"), "{:?}", drives(&server));
     let found = status(&server);
     let used: Vec<&str> = found["drives"].as_array().unwrap().iter().filter_map(|drive| drive["id"].as_str()).collect();
-    let roster = found["metadata"]["roster"].as_array().unwrap();
+    let roster = found["metadata"]["log_drives"].as_array().unwrap();
     assert!(roster.iter().all(|drive| used.contains(&drive.as_str().unwrap())), "the log has left it");
     server.wait_until_closed(&disks[2], PATIENCE);
     memory.verify(&s3).await;

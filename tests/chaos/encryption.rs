@@ -160,7 +160,7 @@ async fn authority_and_certificates_are_replaced_while_the_nodes_run() {
     let began = Instant::now();
     loop {
         let nodes: serde_json::Value = serde_json::from_str(&site.must("two", "cairn node ls --json")).unwrap();
-        if nodes.as_array().unwrap().iter().filter(|node| node["standing"] == "alive").count() == 3 {
+        if nodes.as_array().unwrap().iter().filter(|node| node["liveness"] == "alive").count() == 3 {
             return;
         }
         assert!(began.elapsed() < PATIENCE, "{nodes}");
@@ -181,13 +181,13 @@ fn a_certificate_is_named_before_it_ends_whichever_node_is_asked() {
         loop {
             // Until each has heard that the other one is alive.
             let (said, _) = site.run(machine, "cairn status");
-            if said.lines().filter(|line| line.starts_with("Advice") && line.contains("ends in")).count() == 2 {
+            if said.lines().filter(|line| line.starts_with("Advice") && line.contains("expires in")).count() == 2 {
                 break;
             }
             assert!(began.elapsed() < PATIENCE, "{said}");
             std::thread::sleep(Duration::from_millis(200));
         }
         let (said, _) = site.run(machine, "cairn doctor");
-        assert_eq!(said.matches("shows to others ends in").count(), 2, "{said}");
+        assert_eq!(said.lines().filter(|line| line.contains("peer certificate") && line.contains("expires in")).count(), 2, "{said}");
     }
 }

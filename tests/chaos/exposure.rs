@@ -37,8 +37,8 @@ fn missing(server: &Server) -> BTreeMap<String, u64> {
     let (text, _) = server.ask(&["audit", "--physical", "--json"]);
     let report: Value = serde_json::from_str(&text).unwrap();
     let mut stripes = BTreeMap::new();
-    for imbalance in report["imbalances"].as_array().unwrap() {
-        let chunk = imbalance["of"].as_str().unwrap().strip_prefix("chunk ").expect("nothing else is wrong");
+    for imbalance in report["mismatches"].as_array().unwrap() {
+        let chunk = imbalance["subject"].as_str().unwrap().strip_prefix("chunk ").expect("nothing else is wrong");
         *stripes.entry(chunk.split('/').next().unwrap().to_owned()).or_default() += 1;
     }
     stripes
@@ -78,10 +78,10 @@ async fn three_drives_lost_cost_just_the_objects_that_needed_them_and_these_are_
         s3.put(BUCKET, &key, body.clone()).await.ok();
         objects.insert(key, body);
     }
-    let counted = |status: &Value| status["exposure"]["counted_at_index"].is_u64();
+    let counted = |status: &Value| status["degraded"]["counted_at_index"].is_u64();
     let found = until(&server, "all is whole", |status| counted(status) && status["data"]["stripes"] == 40);
-    assert_eq!(found["exposure"]["total"]["whole"]["objects"], 41, "{found:#}");
-    assert!(found["exposure"]["since_ms"].is_null() && found["data"]["survives_drives"] == 2, "{found:#}");
+    assert_eq!(found["degraded"]["total"]["healthy"]["objects"], 41, "{found:#}");
+    assert!(found["degraded"]["since_ms"].is_null() && found["data"]["survives_drives"] == 2, "{found:#}");
     assert_eq!(server.ask(&["unreadable"]), ("all objects are readable\n".to_owned(), 0));
     let (launch, _) = server.stop();
 
@@ -96,8 +96,8 @@ async fn three_drives_lost_cost_just_the_objects_that_needed_them_and_these_are_
         let data = &status["data"];
         counted(status)
             && data["stripes_lost"].as_u64() > Some(0)
-            && data["stripes_lost"] == data["stripes_exposed"]
-            && status["exposure"]["total"]["by_margin"].as_object().is_some_and(serde_json::Map::is_empty)
+            && data["stripes_lost"] == data["stripes_degraded"]
+            && status["degraded"]["total"]["by_margin"].as_object().is_some_and(serde_json::Map::is_empty)
     };
     let found = until(&server, "what can be repaired is", settled);
     // What the drives say themselves.
@@ -108,19 +108,19 @@ async fn three_drives_lost_cost_just_the_objects_that_needed_them_and_these_are_
     // What clients can read.
     let lost = unreadable(&s3, &objects).await;
     assert!(!lost.is_empty() && lost.len() < objects.len(), "{} of {} objects", lost.len(), objects.len());
-    let (total, buckets) = (&found["exposure"]["total"], found["exposure"]["buckets"].as_array().unwrap());
+    let (total, buckets) = (&found["degraded"]["total"], found["degraded"]["buckets"].as_array().unwrap());
     assert_eq!(
-        (&total["lost"]["objects"], &total["whole"]["objects"]),
+        (&total["lost"]["objects"], &total["healthy"]["objects"]),
         (&lost.len().into(), &(41 - lost.len()).into())
     );
     let bytes: usize = lost.iter().map(|key| objects[key].len()).sum();
     assert_eq!(total["lost"]["bytes"], bytes);
     assert_eq!((buckets.len(), &buckets[0]["name"]), (1, &BUCKET.into()), "{buckets:?}");
-    assert!(found["exposure"]["since_ms"].is_u64() && found["fully_redundant"] == false);
+    assert!(found["degraded"]["since_ms"].is_u64() && found["fully_redundant"] == false);
     // What is listed.
     let (text, code) = server.ask(&["unreadable", "--json"]);
     let listed: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert!(listed.iter().all(|found| found["why"] == "lost" && found["bucket"] == BUCKET), "{text}");
+    assert!(listed.iter().all(|found| found["reason"] == "lost" && found["bucket"] == BUCKET), "{text}");
     let listed: BTreeSet<String> = listed.iter().map(|found| found["key"].as_str().unwrap().to_owned()).collect();
     assert_eq!((listed, code), (lost.clone(), 3));
     assert_eq!(server.ask(&["unreadable", "untouched"]).1, 0);

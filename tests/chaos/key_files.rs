@@ -194,7 +194,8 @@ async fn undecryptable_keys_can_be_reissued_or_removed() {
     let server = launch.start();
     let call =
         async |method, key: &str| server.s3().request(method, &format!("{USERS}{key}"), "", &[], Bytes::new()).await;
-    let listed: Vec<serde_json::Value> = serde_json::from_slice(&call("GET", "").await.ok()).unwrap();
+    let page: serde_json::Value = serde_json::from_slice(&call("GET", "").await.ok()).unwrap();
+    let listed = page["users"].as_array().unwrap();
     assert!(listed.len() == 2 && listed.iter().all(|key| key["undecryptable"] == true), "{listed:?}");
 
     let reissued = credentials_of(&call("POST", &format!("/{}", user.access_key)).await.ok());

@@ -59,7 +59,7 @@ fn a_node_that_is_gone_for_good_is_forgotten_and_does_not_come_back_as_what_it_w
         std::fs::remove_dir_all(site.path("four", disk)).unwrap();
     }
     site.start("four");
-    wait_for(site, "10.0.0.4:7000", "alive", |node| node["standing"] == "alive");
+    wait_for(site, "10.0.0.4:7000", "alive", |node| node["liveness"] == "alive");
     assert_eq!(nodes(site).len(), 4);
 }
 
@@ -72,7 +72,7 @@ fn drives_that_were_swapped_between_two_nodes_are_served_where_they_are() {
     // Half of each node's log goes with its disk. Of two voters that would be a majority, and nobody could go on before they are back.
     let voter = ["two", "three", "four"].into_iter().zip(2..).find(|(_, number)| {
         let address = format!("10.0.0.{number}:7000");
-        nodes(site).iter().any(|node| node["address"] == address && node["votes"] != true)
+        nodes(site).iter().any(|node| node["address"] == address && node["is_voter"] != true)
     });
     let (other, number) = voter.expect("of four nodes three vote");
     let (voter, voters) = if other == "two" { ("three", 3) } else { ("two", 2) };
@@ -87,7 +87,7 @@ fn drives_that_were_swapped_between_two_nodes_are_served_where_they_are() {
     // The disk that one of them misses is the other's only when that one has said so.
     for number in [voters, number] {
         let address = format!("10.0.0.{number}:7000");
-        wait_for(site, &address, "alive", |node| node["standing"] == "alive" && node["drives"] == 2);
+        wait_for(site, &address, "alive", |node| node["liveness"] == "alive" && node["drives"] == 2);
     }
 }
 
@@ -112,7 +112,7 @@ async fn a_voter_that_was_replaced_while_it_slept_answers_nothing_old_and_comes_
     let site = &mut site;
     // Four drives more than the three voters need, so that the fourth node can take a seat.
     site.form(&["one", "two", "three", "four"], DISKS, &[]);
-    wait_for(site, "10.0.0.2:7000", "a voter", |node| node["votes"] == true);
+    wait_for(site, "10.0.0.2:7000", "a voter", |node| node["is_voter"] == true);
     let before = wait_for(site, "10.0.0.2:7000", "a member", |node| node["member"].is_u64());
     let key = Credentials::read(&site.path("one", "/etc/cairn")).unwrap().unwrap();
     let [awake, asleep] = [1, 2].map(|at| S3::new(&site.address(&format!("http://10.0.0.{at}:9000")), key.clone()));
@@ -124,7 +124,7 @@ async fn a_voter_that_was_replaced_while_it_slept_answers_nothing_old_and_comes_
         assert!(began.elapsed() < PATIENCE, "nobody hands it the lead");
     }
     site.signal("two", Signal::STOP);
-    wait_for(site, "10.0.0.4:7000", "a voter in its place", |node| node["votes"] == true);
+    wait_for(site, "10.0.0.4:7000", "a voter in its place", |node| node["is_voter"] == true);
     // Its seat is gone once nobody waits for it any more.
     let began = Instant::now();
     while !nodes(site).iter().any(|node| node["id"] == before["id"] && !node["member"].is_u64()) {
@@ -151,7 +151,7 @@ async fn a_voter_that_was_replaced_while_it_slept_answers_nothing_old_and_comes_
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let after = wait_for(site, "10.0.0.2:7000", "another member", |node| {
-        node["standing"] == "alive" && node["member"].as_u64() > before["member"].as_u64()
+        node["liveness"] == "alive" && node["member"].as_u64() > before["member"].as_u64()
     });
     // It is heard of again before it follows the log.
     let began = Instant::now();
@@ -172,7 +172,7 @@ fn a_clock_that_is_an_hour_off_is_named_and_dates_nothing() {
     assert!(!said.contains("clock"), "{said}");
     site.stop("two");
     site.start_with("two", &["--clock-ahead", "3600"]);
-    wait_for(site, "10.0.0.2:7000", "alive", |node| node["standing"] == "alive");
+    wait_for(site, "10.0.0.2:7000", "alive", |node| node["liveness"] == "alive");
     let (said, code) = site.run("one", "cairn doctor");
     let clock = said.lines().find(|line| line.contains("the clock of node")).unwrap_or_else(|| panic!("{said}"));
     assert!(
@@ -188,7 +188,7 @@ fn a_clock_that_is_an_hour_off_is_named_and_dates_nothing() {
 /// What `cairn raft status` says of the versions that entries are of.
 fn function(site: &mut Site) -> u64 {
     let (text, _) = site.run("one", "cairn raft status --json");
-    serde_json::from_str::<Value>(&text).ok().and_then(|status| status["function"].as_u64()).unwrap_or_default()
+    serde_json::from_str::<Value>(&text).ok().and_then(|status| status["state_machine_version"].as_u64()).unwrap_or_default()
 }
 
 /// What came with a version of the state machine.

@@ -125,16 +125,14 @@ async fn only_a_root_key_asks_the_administration() {
     site.refused("one", &as_user("nobody"), &["403"]);
     site.refused("one", "cairn node ls --endpoint http://10.0.0.1:9000", &["CAIRN_ROOT_ACCESS_KEY"]);
 
-    // Every call that the page of the administration lists, by somebody with a key and by nobody.
+    // Every endpoint rejects both a key that is not a root key and an unsigned request.
     let key = |name: &str| user[name].as_str().unwrap().to_owned();
     let user = Credentials { access_key: key("access_key"), secret_key: key("secret_key") };
     let root = Credentials::read(&site.path("one", "/etc/cairn")).unwrap().unwrap();
     let (user, root) = (S3::new(&endpoint, user), S3::new(&endpoint, root));
-    let page = include_str!("../../docs/operations/admin-api.md");
     let mut asked = 0;
-    for row in page.lines().filter(|line| line.starts_with("| `")) {
-        let mut cells = row.split('|').map(|cell| cell.trim().trim_matches('`'));
-        let (method, path) = (cells.nth(1).unwrap(), format!("/.cairn/v1/{}", cells.next().unwrap()));
+    for route in cairn_admin_api::endpoints::ALL {
+        let (method, path) = (route.method.as_str(), format!("/.cairn/v1/{}", route.path.replace("{access_key}", "KEY")));
         let answers = [
             user.request(method, &path, "", &[], bytes::Bytes::new()).await,
             unsigned(method, &format!("{endpoint}{path}"), bytes::Bytes::new()).await,
@@ -144,7 +142,7 @@ async fn only_a_root_key_asks_the_administration() {
         }
         if method == "GET" {
             let answer = root.request(method, &path, "", &[], bytes::Bytes::new()).await;
-            assert!(!format!("{answer:?}").contains("nothing answers"), "{method} {path}: {answer:?}");
+            assert!(!format!("{answer:?}").contains("unknown_route"), "{method} {path}: {answer:?}");
         }
         asked += 1;
     }

@@ -50,11 +50,11 @@ async fn the_log_says_who_changed_what_and_follows() {
     let said: Vec<(&str, &str, &str)> = found
         .iter()
         .map(|change| {
-            assert_eq!(change["key"].as_str(), Some(&*key), "{change:#}");
+            assert_eq!(change["access_key"].as_str(), Some(&*key), "{change:#}");
             assert_eq!(change["bucket"].as_str(), Some(BUCKET), "{change:#}");
             assert!(change["time"].as_str().is_some_and(|time| time.ends_with('Z')), "{change:#}");
             let text = |name: &str| change[name].as_str().unwrap_or_default();
-            (text("what"), text("object"), text("outcome"))
+            (text("operation"), text("object"), text("outcome"))
         })
         .collect();
     let expected = [
@@ -68,7 +68,7 @@ async fn the_log_says_who_changed_what_and_follows() {
     let all = changes(&server, &["--from", "0"]);
     let indexes: Vec<u64> = all.iter().map(|change| change["index"].as_u64().unwrap()).collect();
     assert!(indexes.is_sorted() && indexes[0] == 0, "{indexes:?}");
-    assert!(all.iter().any(|change| change["what"] == "RegisterSession" && change["key"].is_null()));
+    assert!(all.iter().any(|change| change["operation"] == "RegisterSession" && change["access_key"].is_null()));
 
     // A follower hears of what comes, and of nothing else.
     let mut follower = Command::new(CAIRN);
@@ -81,7 +81,7 @@ async fn the_log_says_who_changed_what_and_follows() {
         let line = receiver.recv_timeout(PRINTED_WITHIN).unwrap_or_else(|error| panic!("{what}: {error}"));
         serde_json::from_str::<Change>(&line).unwrap()
     };
-    assert_eq!(next("the bucket")["what"], "CreateBucket");
+    assert_eq!(next("the bucket")["operation"], "CreateBucket");
     assert_eq!(next("what was there")["object"], "elsewhere");
     s3.put(BUCKET, "not for it", Bytes::from_static(b"x")).await.ok();
     s3.put("another", "new", Bytes::from_static(b"x")).await.ok();
@@ -136,10 +136,10 @@ async fn the_ledger_balances_after_kills_and_what_drives_have_lost_is_named() {
     });
     memory.write(&s3, &mut generator, 4, 30).await;
     let (server, (report, code)) = audited.await.unwrap();
-    assert_eq!((report["balanced"].as_bool(), code), (Some(true), 0), "{report:#}");
+    assert_eq!((report["consistent"].as_bool(), code), (Some(true), 0), "{report:#}");
     assert_eq!(report["drives"].as_array().map(Vec::len), Some(6));
     let (report, code) = audit(&server, &[]);
-    assert_eq!((report["balanced"].as_bool(), code), (Some(true), 0), "{report:#}");
+    assert_eq!((report["consistent"].as_bool(), code), (Some(true), 0), "{report:#}");
     let bucket = &report["buckets"][0];
     assert_eq!(bucket["name"], BUCKET);
     assert_eq!(bucket["objects"].as_u64(), Some(memory.acknowledged() as u64), "exactly what was acknowledged");
@@ -155,12 +155,12 @@ async fn the_ledger_balances_after_kills_and_what_drives_have_lost_is_named() {
     }
     let server = launch.start();
     let (report, code) = audit(&server, &["--physical"]);
-    assert_eq!((report["balanced"].as_bool(), code), (Some(false), 3), "{report:#}");
+    assert_eq!((report["consistent"].as_bool(), code), (Some(false), 3), "{report:#}");
     let missing = |drive: &serde_json::Value| drive["inventory"]["missing"].as_u64().unwrap();
     let short = report["drives"].as_array().unwrap().iter().filter(|drive| missing(drive) > 0).count();
     assert_eq!(short, 3, "{report:#}");
-    let named = report["imbalances"].as_array().unwrap();
-    assert!(named.iter().any(|imbalance| imbalance["of"].as_str().is_some_and(|of| of.starts_with("chunk "))));
+    let named = report["mismatches"].as_array().unwrap();
+    assert!(named.iter().any(|imbalance| imbalance["subject"].as_str().is_some_and(|of| of.starts_with("chunk "))));
     // The rows are as they were.
     assert_eq!(audit(&server, &[]).1, 0);
 }
@@ -173,7 +173,7 @@ async fn the_lead_is_handed_over_and_the_ledger_of_a_cluster_balances() {
     let mut memory = Memory::default();
     cluster.s3(&cluster.nodes()[0]).make_bucket(BUCKET).await.ok();
     let everyone = |status: &serde_json::Value| {
-        status["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["votes"] == true))
+        status["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["is_voter"] == true))
     };
     cluster.wait_until("all vote", Duration::from_secs(120), everyone);
     let through: Vec<_> = cluster.nodes().iter().map(|node| cluster.s3(node)).collect();
@@ -204,6 +204,6 @@ async fn the_lead_is_handed_over_and_the_ledger_of_a_cluster_balances() {
     let (text, code) = cluster.ask(&["log", "tail", "--from", "0", "--json", "--bucket", BUCKET]);
     assert_eq!(code, 0, "{text}");
     let lines: Vec<Change> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert!(lines.len() > 20 && lines.iter().all(|change| change["key"].is_string()), "{text}");
+    assert!(lines.len() > 20 && lines.iter().all(|change| change["access_key"].is_string()), "{text}");
     assert!(cluster.stop().success());
 }

@@ -9,14 +9,15 @@ use bytes::Bytes;
 use cairn_core::Geometry;
 use cairn_harness::server::{Launch, Server};
 use cairn_harness::{S3, Seed, seed};
-use cairn_node::admin::STATUS_PATH;
-use cairn_node::admin::placement::{Explanation, PLACEMENT_PATH, Stripe};
+use cairn_admin_api::api::placement::{Placement, Presence, Stripe};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use serde_json::Value;
 
 use crate::CAIRN;
 use crate::workload::BUCKET;
+
+const STATUS_PATH: &str = "/.cairn/v1/status";
 
 /// How long each step may take.
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -46,8 +47,8 @@ async fn filled(launch: &Launch, generator: &mut StdRng) -> Server {
 async fn stripes(s3: &S3) -> BTreeMap<String, Stripe> {
     let mut stripes = BTreeMap::new();
     for number in 0..OBJECTS {
-        let query = cairn::client::query(&[("from", "0"), ("of", &format!("{BUCKET}/{number}"))]);
-        let found: Explanation = serde_json::from_value(asked(s3, PLACEMENT_PATH, &query).await).unwrap();
+        let query = format!("subject={BUCKET}%2F{number}");
+        let found: Placement = serde_json::from_value(asked(s3, "/.cairn/v1/placement", &query).await).unwrap();
         assert!(found.next.is_none());
         let found = found.extents.into_iter().filter_map(|extent| extent.stripe);
         stripes.extend(found.map(|stripe| (stripe.id.clone(), stripe)));
@@ -59,7 +60,7 @@ async fn stripes(s3: &S3) -> BTreeMap<String, Stripe> {
 async fn by_drives(s3: &S3) -> BTreeMap<String, usize> {
     let margin = |stripe: &Stripe| {
         let geometry: Geometry = stripe.geometry.parse().unwrap();
-        stripe.chunks.iter().filter(|chunk| chunk.found == "there").count() - geometry.k()
+        stripe.chunks.iter().filter(|chunk| chunk.presence == Presence::Present).count() - geometry.k()
     };
     stripes(s3).await.into_iter().map(|(id, stripe)| (id, margin(&stripe))).collect()
 }
@@ -99,7 +100,7 @@ async fn compare(server: &Server, s3: &S3) -> BTreeMap<String, u64> {
         assert_eq!(told, found, "{data:#}");
         let missing: usize = before.values().map(|margin| 2 - margin).sum();
         assert_eq!(data["chunks_missing"], missing, "{data:#}");
-        assert_eq!(data["stripes_exposed"], before.values().filter(|margin| **margin < 2).count());
+        assert_eq!(data["stripes_degraded"], before.values().filter(|margin| **margin < 2).count());
         assert_eq!(status["fully_redundant"], missing == 0, "{:#}", status["reasons"]);
         return found;
     }
@@ -187,7 +188,7 @@ async fn the_meter_says_what_the_drives_say_at_every_step_of_a_drain() {
     let left = async || {
         let stripes = stripes(&s3).await;
         let chunks = stripes.values().flat_map(|stripe| &stripe.chunks);
-        chunks.filter(|chunk| chunk.label.ends_with("drive-3") && chunk.found == "there").count()
+        chunks.filter(|chunk| chunk.label.ends_with("drive-3") && chunk.presence == Presence::Present).count()
     };
     let mut steps = 0;
     while left().await > 0 {

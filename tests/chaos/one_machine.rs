@@ -107,7 +107,7 @@ async fn any_two_of_six_disks_and_all_beside_them_may_go() {
         eprintln!("places {a} and {b}: fully redundant after {took:?}, {} objects", memory.acknowledged());
         let status: serde_json::Value = serde_json::from_str(&server.ask(&["status", "--json"]).0).unwrap();
         assert_eq!(status["metadata"]["survives_drives"], 2, "{status}");
-        let roster = status["metadata"]["roster"].as_array().unwrap();
+        let roster = status["metadata"]["log_drives"].as_array().unwrap();
         assert!(roster.len() == 6 && away.iter().all(|old| !roster.contains(&old.as_str().into())), "{status}");
         memory.verify(&server.s3()).await;
         server.kill();
@@ -135,7 +135,7 @@ async fn a_fresh_disk_takes_a_place_while_clients_write() {
     let server = Launch::server(CAIRN, &state, &drives).start();
     destroy(&drives[2]);
     let begun = std::time::Instant::now();
-    while !done_or_not(&server, &["status"]).contains("disk-3: takes no writes") {
+    while !done_or_not(&server, &["status"]).contains("disk-3: does not accept writes") {
         assert!(begun.elapsed() < Duration::from_secs(20), "it is not noticed");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -123,7 +123,7 @@ fn audit_at_rest(ask: impl Fn(&[&str]) -> (String, i32)) -> Value {
 /// Chunks that no stripe names. Nothing is deleted here, so each is of packing that was cut off.
 fn strays(report: &Value) -> u64 {
     let of = |drive: &Value, what: &str| drive["inventory"][what].as_u64().unwrap();
-    report["drives"].as_array().unwrap().iter().map(|drive| of(drive, "garbage") + of(drive, "unnamed")).sum()
+    report["drives"].as_array().unwrap().iter().map(|drive| of(drive, "garbage") + of(drive, "unreferenced")).sum()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

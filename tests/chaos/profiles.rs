@@ -41,7 +41,7 @@ async fn apply(server: &Server, class: &str) -> Duration {
 async fn is_recoded(server: &Server, class: &str) -> bool {
     let found = json(server, &["profile", "ls"]).await;
     let of = found["buckets"].as_array().unwrap().iter().find(|of| of["bucket"] == BUCKET);
-    of.is_some_and(|of| of["recoded"] == true && of["class"] == class)
+    of.is_some_and(|of| of["reencoded"] == true && of["class"] == class)
 }
 
 async fn until_recoded(server: &Server, class: &str) -> Duration {
@@ -79,7 +79,7 @@ async fn a_bucket_is_written_anew_under_load_and_back() {
         eprintln!("{class}: {coded} objects in stripes, written anew in {took:?} beside a load");
     }
     let report = json(&server, &["audit", "--physical"]).await;
-    assert_eq!(report["balanced"], true, "{report:#}");
+    assert_eq!(report["consistent"], true, "{report:#}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -102,7 +102,7 @@ async fn an_upload_from_before_is_waited_for_and_written_anew() {
     loop {
         let status: Value = serde_json::from_str(&server.ask_beside(&["status", "--json"]).await.0).unwrap();
         let jobs = status["repair"]["jobs"].as_array().unwrap();
-        let waits = |job: &Value| job["waits"].as_str().is_some_and(|why| why.contains("uploads that began before"));
+        let waits = |job: &Value| job["blocked_by"].as_str().is_some_and(|why| why.contains("uploads that began before"));
         if jobs.iter().any(|job| job["kind"] == "profile" && waits(job)) {
             break;
         }

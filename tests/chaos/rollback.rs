@@ -106,7 +106,7 @@ async fn assert_quarantined(server: &Server, objects: u64) -> Value {
     let first = census(&status_when(server, |status| census(status).is_some()).await);
     assert_eq!(server.ask(&["repair", "run"]).1, 0);
     let status = status_when(server, |status| census(status) > first).await;
-    assert_eq!(status["repair"]["orphans_condemned"], 0, "{status}");
+    assert_eq!(status["repair"]["orphans_marked"], 0, "{status}");
     assert_eq!(status["quarantine"]["chunks"], objects * DRIVES, "{status}");
     status["quarantine"].clone()
 }
@@ -180,7 +180,7 @@ async fn quarantine_is_reported_everywhere_and_purged_only_on_confirmation() {
     assert_ne!(purge(&["--yes", "--token", "0000000000000001-1"]), 0, "the token is not that of the listing");
     assert_quarantined(&server, 2).await;
     assert_eq!(purge(&["--yes", "--token", quarantine["token"].as_str().unwrap()]), 0);
-    let status = status_when(&server, |status| status["repair"]["orphans_condemned"] == 2 * DRIVES).await;
+    let status = status_when(&server, |status| status["repair"]["orphans_marked"] == 2 * DRIVES).await;
     assert_eq!(status["quarantine"]["chunks"], 0);
     assert_eq!(server.s3().get(BUCKET, "old").await.ok(), body("old"));
     server.stop();

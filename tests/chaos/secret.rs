@@ -64,7 +64,7 @@ async fn a_secret_is_changed_under_load_and_a_node_that_was_away_is_told_what_to
     site.refused("one", "cairn secret rotate", &["nothing was changed", "10.0.0.3:7000", "--without"]);
     site.refused("one", "cairn secret rotate --without 10.0.0.2:7000", &["alive"]);
     let said = site.must("one", "cairn secret rotate --without 10.0.0.3:7000");
-    assert!(said.contains("left behind"), "{said}");
+    assert!(said.contains("skipped: when it is back"), "{said}");
     let told = site.start_refused("three");
     assert!(told.trim_end().lines().last().unwrap().contains("run `cairn secret renew --token TOKEN` here"), "{told}");
     site.refused("three", &format!("cairn secret renew --token {old}"), &["changed its secret"]);
@@ -73,7 +73,7 @@ async fn a_secret_is_changed_under_load_and_a_node_that_was_away_is_told_what_to
     assert!(!said.contains(&new[20..60]) && !told.contains(&old[20..60]), "a secret is never printed: {said} {told}");
     site.start("three");
     let settled: serde_json::Value = serde_json::from_str(&site.must("three", "cairn secret status --json")).unwrap();
-    assert_eq!((&settled["settled"], settled["nodes"].as_array().unwrap().len()), (&true.into(), 3), "{settled}");
+    assert_eq!((&settled["converged"], settled["nodes"].as_array().unwrap().len()), (&true.into(), 3), "{settled}");
     assert_eq!(through[2].get("films", "0").await.ok(), vec![0; 100_000]);
 
     // A node that slept through it, and never noticed that it did, ends by itself.
@@ -84,7 +84,7 @@ async fn a_secret_is_changed_under_load_and_a_node_that_was_away_is_told_what_to
         (said, code) = site.run("one", "cairn secret rotate --without 10.0.0.3:7000");
         assert!(code == 0 || said.contains("alive"), "{said}");
     }
-    assert!(said.contains("left behind"), "{said}");
+    assert!(said.contains("skipped: when it is back"), "{said}");
     site.signal("three", Signal::CONT);
     assert_eq!(site.wait_until_ended("three").code(), Some(1), "it ends by itself, and not for a fault");
     let new = site.must("one", "cairn node token").trim().to_owned();
@@ -123,6 +123,6 @@ fn a_node_that_joins_while_the_secret_changes_is_told_like_the_others() {
     let changed = rotating.wait().unwrap().success() || (0..5).any(|_| rotate.status().unwrap().success());
     assert!(changed, "the secret cannot be changed");
     let settled: serde_json::Value = serde_json::from_str(&site.must("three", "cairn secret status --json")).unwrap();
-    assert_eq!((&settled["settled"], settled["nodes"].as_array().unwrap().len()), (&true.into(), 3), "{settled}");
+    assert_eq!((&settled["converged"], settled["nodes"].as_array().unwrap().len()), (&true.into(), 3), "{settled}");
     assert!(settled["nodes"].as_array().unwrap().iter().all(|node| node["problem"].is_null()), "{settled}");
 }

@@ -86,7 +86,7 @@ async fn a_disk_with_a_part_of_thousands_of_stripes_is_rebuilt_byte_for_byte() {
     // Under the running server, which has its files open.
     destroy(&disks[2]);
     objects.verify(&s3, "while a disk is missing").await;
-    while !server.ask(&["status"]).0.contains("disk-3: takes no writes") {
+    while !server.ask(&["status"]).0.contains("disk-3: does not accept writes") {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let fresh = home.path().join("disk-7");

@@ -26,7 +26,7 @@ fn seen<'a>(status: &'a serde_json::Value, node: &Node) -> &'a serde_json::Value
 /// Waits until so many vote, and this node among them.
 fn wait_for_vote(cluster: &Cluster, what: &str, node: &Node, voters: u64) -> u64 {
     cluster.wait_until(what, PATIENCE, |status| {
-        status["metadata"]["voters"] == voters && seen(status, node)["votes"] == true
+        status["metadata"]["voters"] == voters && seen(status, node)["is_voter"] == true
     });
     member(cluster, node)
 }
@@ -93,7 +93,7 @@ async fn a_drive_costs_no_voter_whose_node_has_others() {
     let begun = Instant::now();
     cluster.wait_until("it votes under another id", PATIENCE, |status| {
         let now = seen(status, of_two);
-        status["metadata"]["voters"] == 3 && now["votes"] == true && now["member"].as_u64() > Some(before)
+        status["metadata"]["voters"] == 3 && now["is_voter"] == true && now["member"].as_u64() > Some(before)
     });
     println!("of two drives one was lost: the node votes again after {:?}", begun.elapsed());
     assert!(cluster.nodes().contains(of_two), "it is the process that it was");
@@ -143,7 +143,7 @@ async fn a_node_whose_rows_rot_takes_those_of_the_others() {
     let has_run = || {
         let (said, code) = cluster.ask_node(&victim, &["raft", "status", "--json"]);
         assert_eq!(code, 0, "{said}");
-        serde_json::from_str::<serde_json::Value>(&said).unwrap()["run_index"].as_u64() > Some(0)
+        serde_json::from_str::<serde_json::Value>(&said).unwrap()["checkpoint_index"].as_u64() > Some(0)
     };
     let body = |number: usize| Bytes::from(vec![number as u8; 60_000]);
     let mut written = 0;
@@ -214,7 +214,7 @@ async fn a_node_whose_log_rots_takes_that_of_the_others() {
     assert_eq!(back.id, victim.id, "it is the same node: its drive and its chunks are there");
     cluster.wait_until("it votes under another id", PATIENCE, |status| {
         let now = seen(status, &back);
-        status["metadata"]["voters"] == 3 && now["votes"] == true && now["member"].as_u64() > Some(before)
+        status["metadata"]["voters"] == 3 && now["is_voter"] == true && now["member"].as_u64() > Some(before)
     });
     assert_eq!(served(&cluster, &back, "rotten").await.get(BUCKET, "rotten").await.ok(), body);
     assert!(cluster.stop().success());
@@ -225,7 +225,7 @@ fn kept_from_voting(cluster: &Cluster) -> Vec<u64> {
     let (said, code) = cluster.ask(&["raft", "status", "--json"]);
     assert_eq!(code, 0, "{said}");
     let status: serde_json::Value = serde_json::from_str(&said).unwrap();
-    let kept = status["members"].as_array().unwrap().iter().filter(|member| member["kept_from_voting"] == true);
+    let kept = status["members"].as_array().unwrap().iter().filter(|member| member["excluded_from_voting"] == true);
     kept.map(|member| member["member"].as_u64().unwrap()).collect()
 }
 
@@ -239,7 +239,7 @@ async fn a_voter_that_is_removed_votes_no_more_until_it_is_added() {
     cluster.wait_until("three of four vote", PATIENCE, |status| status["metadata"]["voters"] == 3);
     // The one that leads has to hand the lead over first.
     let (status, victim) = (cluster.status(), cluster.leader());
-    let fourth = nodes.iter().find(|node| seen(&status, node)["votes"] == false).expect("the number of voters is odd");
+    let fourth = nodes.iter().find(|node| seen(&status, node)["is_voter"] == false).expect("the number of voters is odd");
     let other = nodes.iter().find(|node| **node != victim && *node != fourth).unwrap();
     let id = member(&cluster, &victim);
     let mut memory = Memory::default();
@@ -264,7 +264,7 @@ async fn a_voter_that_is_removed_votes_no_more_until_it_is_added() {
     };
     tokio::join!(writing, removing);
     wait_for_vote(&cluster, "the fourth has taken the seat", fourth, 3);
-    cluster.wait_until("it votes no more", PATIENCE, |status| seen(status, &victim)["votes"] == false);
+    cluster.wait_until("it votes no more", PATIENCE, |status| seen(status, &victim)["is_voter"] == false);
     assert_eq!(kept_from_voting(&cluster), [id]);
     // Now there is nobody left to take another seat.
     let (said, code) = cluster.ask_node(fourth, &["raft", "remove", &member(&cluster, other).to_string()]);
@@ -275,7 +275,7 @@ async fn a_voter_that_is_removed_votes_no_more_until_it_is_added() {
     let back = cluster.restart(&victim);
     served(&cluster, &back, "any").await;
     let status = cluster.status();
-    assert_eq!((seen(&status, &back)["votes"].as_bool(), member(&cluster, &back)), (Some(false), id));
+    assert_eq!((seen(&status, &back)["is_voter"].as_bool(), member(&cluster, &back)), (Some(false), id));
     assert_eq!(kept_from_voting(&cluster), [id]);
     let (said, code) = cluster.ask(&["raft", "add", &id.to_string()]);
     assert_eq!(code, 0, "{said}");

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test says what it expects by failing")]
 
+mod admin_api;
 mod boto3;
 mod command_line;
 mod encryption;

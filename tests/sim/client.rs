@@ -1,4 +1,4 @@
-//! A client of a gateway in the same process: the requests are signed and answered as over a socket, and there is none.
+//! An in-process S3 client. It signs requests and passes them to a gateway without a socket.
 
 use bytes::Bytes;
 use cairn_admin_api::client::signature::{self, Request};
@@ -8,27 +8,22 @@ use cairn_gateway::Gateway;
 use cairn_node::config::credentials::Credentials;
 use http_body_util::{BodyExt, Full};
 
-/// How an upload ends, if nothing comes between.
+/// How a multipart upload ends if no step fails.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Ending {
-    /// The object is made.
     Complete,
-    /// Nothing is.
     Abort,
 }
 
-/// Speaks S3 to one gateway, without a socket.
 #[derive(Debug, Clone)]
 pub struct Client {
-    /// The gateway.
     pub gateway: Gateway,
-    /// The root key.
     pub credentials: Credentials,
 }
 
 impl Client {
-    /// Uploads an object in parts. Returns the status of the step that failed, or of the last one, and whether a completion
-    /// was asked for: before that nothing may have happened to the key.
+    /// Runs a multipart upload. Returns the status of the last step attempted, and whether completion was requested. If
+    /// it was not, the key must be unchanged.
     pub async fn upload(&self, path: &str, parts: &[Bytes], ending: Ending) -> (u16, bool) {
         let (status, _, begun) = self.exchange("POST", path, "uploads=", Bytes::new()).await;
         let begun = String::from_utf8_lossy(&begun).into_owned();
@@ -49,22 +44,20 @@ impl Client {
         let document = format!("<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>");
         let (status, body) = self.send("POST", path, &query, document.into()).await;
         let said = String::from_utf8_lossy(&body).contains("<CompleteMultipartUploadResult");
-        assert!(status != 200 || said, "a completion that answers 200 says what it made: {body:?}");
+        assert!(status != 200 || said, "a successful completion must return a result document: {body:?}");
         (status, true)
     }
 
-    /// One request: its status and the body of its answer.
     pub async fn send(&self, method: &str, path: &str, query: &str, body: Bytes) -> (u16, Bytes) {
         let (status, _, body) = self.exchange(method, path, query, body).await;
         (status, body)
     }
 
-    /// The same, with the head of the answer.
     pub async fn exchange(&self, method: &str, path: &str, query: &str, body: Bytes) -> (u16, http::HeaderMap, Bytes) {
         self.exchange_if(method, path, query, None, body).await
     }
 
-    /// The same under a condition: a header's name and value.
+    /// Sends a request with an optional conditional header, given as name and value.
     pub async fn exchange_if(
         &self,
         method: &str,
@@ -75,7 +68,7 @@ impl Client {
     ) -> (u16, http::HeaderMap, Bytes) {
         let host = "127.0.0.1:9000";
         let asked = Request { method, host, path, query, body: body.is_empty().then_some(&[]) };
-        // Signatures are judged by the machine's own calendar, and nothing of them is kept.
+        // Signatures are validated against the real wall clock. They are not stored, so the run stays deterministic.
         let key = &self.credentials;
         let signed = signature::sign(asked, &key.access_key, &key.secret_key, SystemClock::start().wall());
         let mark = if query.is_empty() { "" } else { "?" };
@@ -91,7 +84,7 @@ impl Client {
         let (head, body) = answer.into_parts();
         match body.collect().await {
             Ok(body) => (head.status.as_u16(), head.headers, body.to_bytes()),
-            // An answer that breaks off is no answer.
+            // A truncated body counts as a failed request.
             Err(_) => (599, head.headers, Bytes::new()),
         }
     }

@@ -1,13 +1,13 @@
-//! Several machines, the network between them, and clients of all of them.
+//! Simulation of a cluster: several machines, their network, and concurrent clients.
 //!
 //! ```text
-//! from a formed cluster, or from nothing: faults, one after the other | clients at work | a watch on every node
-//!   -> the faults stop -> all serve again, in time -> all is redundant again, in time -> what was seen has an order
+//! form or restore a cluster -> inject faults while clients run and invariants are checked
+//!   -> stop the faults -> all nodes serve -> redundancy is restored -> the history is linearizable
 //! ```
 //!
-//! - [`machine`]: disks, clocks, and the lives of a node; [`power`], [`clock`] and [`disks`] are what it has of its own
-//! - [`accidents`]: stories that are told and not drawn; [`replacing`]: drives that die under the log, and others in their places
-//! - [`faults`]: what goes wrong; [`workload`]: what is asked for; [`watch`]: what must hold meanwhile
+//! - [`machine`]: runs and restarts one node, using [`power`], [`clock`] and [`disks`]
+//! - [`scenarios`]: scripted failures; [`drive_replacement`]: failure and replacement of log drives
+//! - [`faults`]: random faults; [`workload`]: client requests; [`invariants`]: continuous checks
 
 pub mod accidents;
 mod clock;
@@ -47,28 +47,26 @@ use trace::Trace;
 use watch::Watch;
 use workload::{BUCKET, Workload};
 
-/// Clients at a time.
 const CLIENTS: u64 = 4;
 
-/// How long the nodes may take to form a cluster in which as many vote as should, on a network that is only slow.
+/// Time allowed to form a cluster with the target number of voters, on a slow but reliable network.
 const FORMING: Duration = Duration::from_secs(120);
 
-/// How long they may take until all serve after the last fault.
+/// Time allowed after the last fault until all nodes serve.
 const SERVING: Duration = Duration::from_secs(60);
 
-/// How long the data may take to be fully redundant again after that.
+/// Time allowed after that until full redundancy is restored.
 const HEALING: Duration = Duration::from_secs(180);
 
-/// How often it is looked whether something has come about.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// How long clients go on after the last fault.
+/// How long clients continue after the last fault.
 const AFTERWARDS: Duration = Duration::from_secs(5);
 
-/// Machines whose disk is lost in one life. More are lost only where everything was redundant in between.
+/// Disks lost per run. Losing more is safe only if redundancy is restored in between.
 const LOST_DISKS_MAX: usize = 1;
 
-/// Runs the simulation of a seed and returns what happened, line by line.
+/// Runs the simulation for a seed and returns its trace.
 pub fn simulate(seed: u64) -> Vec<String> {
     tell_if_asked();
     let machines = if seed.is_multiple_of(4) { 6 } else { 5 };
@@ -76,7 +74,7 @@ pub fn simulate(seed: u64) -> Vec<String> {
     run(seed, machines, formed, async |world| world.go_through_faults().await).0
 }
 
-/// The disks of a cluster that was formed without faults and stopped. It is the same for all seeds, and made once.
+/// Disk snapshots of a freshly formed, cleanly stopped cluster. Computed once and shared by all seeds.
 fn formed(machines: usize) -> Vec<Snapshot> {
     static FORMED: [OnceLock<Mutex<Vec<Snapshot>>>; 2] = [const { OnceLock::new() }; 2];
     let formed = FORMED[usize::from(machines == 6)].get_or_init(|| {
@@ -86,7 +84,7 @@ fn formed(machines: usize) -> Vec<Snapshot> {
     formed.lock().unwrap().clone()
 }
 
-/// With `RUST_LOG` everything that the nodes say is told.
+/// Prints the nodes' logs if `RUST_LOG` is set.
 fn tell_if_asked() {
     static TOLD: OnceLock<()> = OnceLock::new();
     if std::env::var_os("RUST_LOG").is_some() {
@@ -100,7 +98,7 @@ fn tell_if_asked() {
     }
 }
 
-/// Runs a story on machines of its own. What happened, and what is on the disks in the end.
+/// Runs a scenario on new machines. Returns the trace and the final disk snapshots.
 fn run(
     seed: u64,
     machines: usize,
@@ -110,7 +108,7 @@ fn run(
     run_on(seed, (machines, false), disks, story)
 }
 
-/// The same, with so many machines, of which is said whether they wait as they do in earnest.
+/// Like [`run`], optionally with production timeouts.
 fn run_on(
     seed: u64,
     (machines, in_earnest): (usize, bool),
@@ -128,7 +126,7 @@ fn run_on(
         });
         match select(story, Box::pin(lives)).await {
             Either::Left(_) => {}
-            Either::Right(_) => panic!("the life of a machine never ends"),
+            Either::Right(_) => panic!("a machine's run loop returned"),
         }
         let disks = world.machines.iter().map(|machine| machine.disk().snapshot()).collect();
         (world.site.trace.take(), disks)
@@ -137,17 +135,16 @@ fn run_on(
     ended
 }
 
-/// All of it.
 struct World {
     site: Rc<Site>,
     machines: Vec<Rc<Machine>>,
     chance: RefCell<StdRng>,
     workload: Workload,
     watch: RefCell<Watch>,
-    /// When clients go home.
+    /// When the clients stop.
     until: Cell<Option<Instant>>,
     lost_disks: Cell<usize>,
-    /// Machines whose disks have failed since they were last started.
+    /// Machines that have had disk errors since their last start.
     mistrusted: RefCell<BTreeSet<usize>>,
 }
 
@@ -178,11 +175,11 @@ impl World {
         draw(&mut self.chance.borrow_mut())
     }
 
-    /// Waits until something has come about; panics when it takes too long.
+    /// Awaits `done`, and panics on timeout.
     async fn within<T>(&self, longest: Duration, what: &str, done: impl Future<Output = T>) -> T {
         match timeout(longest, done).await {
             Ok(done) => done,
-            Err(_) => panic!("not within {longest:?}: {what}"),
+            Err(_) => panic!("timed out after {longest:?}: {what}"),
         }
     }
 
@@ -192,11 +189,11 @@ impl World {
         while self.machines.iter().any(|machine| machine.running().is_some()) {
             sleep(LOOK).await;
         }
-        // What stops last says goodbye to nobody, and takes its time.
+        // The last node to stop has no peers to notify, and waits for its timeouts.
         sleep(Duration::from_secs(30)).await;
     }
 
-    /// Starts all machines and waits until they are a cluster with a bucket.
+    /// Starts all machines, waits until they form a cluster, and creates the bucket.
     async fn form(&self) {
         self.machines.iter().for_each(|machine| machine.start());
         self.within(FORMING, "a cluster forms", async {
@@ -222,9 +219,9 @@ impl World {
         self.note("a cluster was formed");
     }
 
-    /// What a node answers to `cairn status`; nothing where it cannot.
+    /// The node's status report, or `None` if the request fails.
     async fn status(&self, running: &Running) -> Option<serde_json::Value> {
-        let (status, body) = running.s3.send("GET", cairn_node::admin::STATUS_PATH, "", Bytes::new()).await;
+        let (status, body) = running.s3.send("GET", "/.cairn/v1/status", "", Bytes::new()).await;
         if status == 200 { Some(serde_json::from_slice(&body).unwrap()) } else { None }
     }
 
@@ -248,8 +245,7 @@ impl World {
         self.at_work(faults).await;
     }
 
-    /// All machines run, clients are at work and everything is watched while a story is told. In the end everything that must
-    /// hold is looked at.
+    /// Runs a scenario under client load with continuous invariant checks, then verifies the final state.
     async fn at_work(&self, told: impl Future<Output = ()>) {
         self.machines.iter().for_each(|machine| machine.start());
         let customers = (0..CLIENTS).map(|number| {
@@ -268,12 +264,11 @@ impl World {
         let watching = Box::pin(self.keep_watch());
         match select(Box::pin(async { futures::join!(story, customers) }), watching).await {
             Either::Left(_) => {}
-            Either::Right(_) => panic!("the watch never ends"),
+            Either::Right(_) => panic!("the invariant checker returned"),
         }
         self.check_the_end().await;
     }
 
-    /// What must hold at every moment.
     async fn keep_watch(&self) {
         let mut turn = 0;
         loop {
@@ -295,7 +290,7 @@ impl World {
         }
     }
 
-    /// Every machine runs a node, and every node reads through the log.
+    /// Waits until every node serves a linearizable read.
     async fn all_serve(&self) {
         let serves = async |machine: &Machine| {
             loop {
@@ -319,7 +314,7 @@ impl World {
         match kind {
             Kind::Weather => {
                 let weather = self.draw(faults::weather);
-                self.note(&format!("weather: {weather:?}"));
+                self.note(&format!("network faults: {weather:?}"));
                 network.set_faults(weather);
             }
             Kind::Partition => self.partition(),
@@ -331,7 +326,7 @@ impl World {
                     machine.start();
                 } else if off < 2 {
                     let later = self.draw(|chance| chance.random_range(0..60));
-                    self.note(&format!("machine {} is to lose its power after {later} writes", machine.number));
+                    self.note(&format!("machine {} will lose power after {later} writes", machine.number));
                     if later == 0 { machine.cut() } else { machine.cut_after(later) }
                 }
             }
@@ -371,7 +366,7 @@ impl World {
                     [-86_400_000, -3_600_000, -5_000, 5_000, 3_600_000, 86_400_000_i64].choose(chance).unwrap()
                 });
                 let machine = self.some_machine();
-                self.note(&format!("the calendar of machine {} is set by {by} ms", machine.number));
+                self.note(&format!("the wall clock of machine {} jumps by {by} ms", machine.number));
                 machine.clock.jump(by);
             }
             Kind::LostDisk => self.lose_a_disk().await,
@@ -379,16 +374,16 @@ impl World {
         }
     }
 
-    /// Some are parted from the rest, one does not hear another, or all hear each other again.
+    /// Heals the network, then may add a one-way or a two-way partition.
     fn partition(&self) {
         let (network, count) = (&self.site.network, self.machines.len());
         network.heal();
         match self.draw(|chance| chance.random_range(0..4)) {
-            0 => self.note("everyone hears everyone"),
+            0 => self.note("the network is healed"),
             1 => {
                 let (from, to) = self.draw(|chance| (chance.random_range(0..count), chance.random_range(1..count)));
                 let to = (from + to) % count;
-                self.note(&format!("machine {to} does not hear machine {from}"));
+                self.note(&format!("messages from machine {from} to machine {to} are dropped"));
                 network.block(ip(from), ip(to));
             }
             _ => {
@@ -397,7 +392,7 @@ impl World {
                     let all: Vec<usize> = (0..count).collect();
                     all.sample(chance, some).copied().collect()
                 });
-                self.note(&format!("machines {apart:?} are parted from the rest"));
+                self.note(&format!("machines {apart:?} are partitioned from the rest"));
                 for &one in &apart {
                     for other in (0..count).filter(|other| !apart.contains(other)) {
                         network.part(ip(one), ip(other));
@@ -407,7 +402,7 @@ impl World {
         }
     }
 
-    /// A machine comes back with an empty disk. Two losses are what data and log survive; here it is one at a time.
+    /// Restarts a machine with an empty disk. Data and log tolerate two losses; this causes one at a time.
     async fn lose_a_disk(&self) {
         if self.lost_disks.get() == LOST_DISKS_MAX {
             return;
@@ -416,14 +411,14 @@ impl World {
         let machine = self.some_machine();
         self.note(&format!("machine {} loses its disk", machine.number));
         machine.cut();
-        // Its life has to end before another disk can be put in.
+        // Let the node exit before the disk is replaced.
         sleep(Duration::from_millis(1)).await;
         machine.replace_disk();
         sleep(Duration::from_millis(self.draw(|chance| chance.random_range(0..9_000)))).await;
         machine.start();
     }
 
-    /// A drive takes nothing new, or may again.
+    /// Toggles a random drive between active and draining.
     async fn drain(&self) {
         let Some(running) = self.some_machine().running() else { return };
         let drives: Vec<_> = drive_states(&running.log.read_stale()).unwrap().into_iter().collect();
@@ -435,10 +430,9 @@ impl World {
         };
         let change = Operation::SetDriveState { drive, from: row.state, to };
         let answered = timeout(Duration::from_secs(2), running.log.propose(vec![change])).await;
-        self.note(&format!("drive {drive} is to be {to:?}: {}", matches!(answered, Ok(Ok(_)))));
+        self.note(&format!("set drive {drive} to {to:?}: {}", matches!(answered, Ok(Ok(_)))));
     }
 
-    /// Everything that can be mended is.
     async fn stop_faults(&self) {
         self.note("the faults stop");
         self.site.network.set_faults(Faults::default());
@@ -448,22 +442,22 @@ impl World {
             disk.stop_faults();
             disk.set_plan(FaultPlan::default());
         }
-        // A disk that has failed is not trusted before its machine was restarted; that is somebody's to do.
+        // A drive that returned errors stays failed until an operator restarts its node.
         let mistrusted = self.mistrusted.take();
         mistrusted.iter().for_each(|&number| self.machines[number].cut());
         sleep(LOOK).await;
         self.machines.iter().for_each(|machine| machine.start());
     }
 
-    /// What must hold in the end.
+    /// Checks linearizability, redundancy and replica convergence.
     async fn check_the_end(&self) {
         let answered = self.workload.answered();
-        self.note(&format!("{answered} of {} were answered", self.workload.history.len()));
-        self.within(SERVING, "drives take data again", self.fill()).await;
+        self.note(&format!("{answered} of {} requests got a response", self.workload.history.len()));
+        self.within(SERVING, "all drives are active again", self.fill()).await;
         for machine in &self.machines {
             let running = machine.runs().await;
             let all = self.workload.read_all(CLIENTS, &running).await;
-            assert!(all, "machine {} does not read everything although nothing is wrong", machine.number);
+            assert!(all, "reads through machine {} fail after the faults have stopped", machine.number);
         }
         if let Err(violation) = self.workload.history.check() {
             panic!("invariant 3 (per key the history is linearizable): {violation}");
@@ -482,7 +476,7 @@ impl World {
         }
     }
 
-    /// Drives that were to take nothing may take data again.
+    /// Makes all draining drives active again.
     async fn fill(&self) {
         let draining = |(_, row): &(_, DriveRow)| row.state == DriveState::Draining;
         loop {
@@ -506,7 +500,7 @@ impl World {
         }
     }
 
-    /// Every node says that all is well, as of this index of the log or a later one.
+    /// Waits until every node reports full redundancy as of `index` or later.
     async fn all_whole(&self, index: u64, last: &RefCell<String>) {
         loop {
             let mut whole = true;
@@ -515,7 +509,7 @@ impl World {
                 let sound = status.as_ref().is_some_and(|status| {
                     let metadata = &status["metadata"];
                     let counted = status["data"]["as_of_index"].as_u64().is_some_and(|counted| counted >= index);
-                    counted && status["fully_redundant"] == true && metadata["voters"] == metadata["voters_wanted"]
+                    counted && status["fully_redundant"] == true && metadata["voters"] == metadata["voters_target"]
                 });
                 if !sound {
                     let status = status.unwrap_or_default();
@@ -534,7 +528,7 @@ impl World {
         }
     }
 
-    /// All nodes have applied the same, and have the same rows.
+    /// Waits until all nodes have the same applied index.
     async fn same_rows(&self) {
         loop {
             let mut applied = Vec::new();

@@ -1,11 +1,11 @@
-//! The system on simulated disks, networks and clocks: the same parts, the same decisions, no threads. A seed decides
-//! everything; a failing one is printed and replayed with `CAIRN_SEED`.
+//! Deterministic simulation: the production code on simulated disks, networks and clocks, in one thread. A failure
+//! prints its seed, which `CAIRN_SEED` replays.
 //!
-//! - [`world`]: one machine, its lives and its crashes; [`model`] knows what it may hold
-//! - [`cluster`]: several machines, the network between them, and clients of all of them
-//! - [`client`]: speaks S3 without a socket
+//! - [`world`]: a standalone server with crashes, checked against [`model`]
+//! - [`cluster`]: several machines, their network, and concurrent clients
+//! - [`client`]: an in-process S3 client
 
-#![allow(clippy::unwrap_used, reason = "a test says what it expects by failing")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod client;
 mod cluster;
@@ -19,14 +19,14 @@ use rand::RngExt;
 use seeds::{Seeds, on_own_stack};
 use world::World;
 
-/// Lives of one simulation: starts that end in a crash or a stop.
+/// Server starts per simulation. Each ends in a crash or a clean stop.
 const LIVES: u32 = 6;
 
-/// Runs a whole simulation of one machine and returns what happened, line by line.
+/// Simulates a standalone server and returns the trace.
 fn simulate(seed: u64) -> Vec<String> {
     let mut world = World::new(seed);
     for life in 0..LIVES {
-        world.note(format!("life {life}"));
+        world.note(format!("boot {life}"));
         let crash_after = world.chance.random_range(20..4000u64);
         let ends_well = world.chance.random_ratio(1, 4);
         if !ends_well {
@@ -41,12 +41,12 @@ fn simulate(seed: u64) -> Vec<String> {
             world.lose_drives();
         }
     }
-    world.note("the last life".to_owned());
+    world.note("final boot".to_owned());
     world.live(false);
     world.trace
 }
 
-/// The same seed twice: what happened has to be the same, line by line.
+/// Runs a seed twice and checks that the traces are identical.
 fn must_repeat(seed: u64, simulate: impl Fn(u64) -> Vec<String>) {
     let (first, second) = (simulate(seed), simulate(seed));
     for (line, (a, b)) in first.iter().zip(&second).enumerate() {
@@ -56,17 +56,17 @@ fn must_repeat(seed: u64, simulate: impl Fn(u64) -> Vec<String>) {
 }
 
 #[test]
-fn what_was_acknowledged_survives_every_seed() {
-    Seeds { test: "what_was_acknowledged", few: 12, many: 500 }.run(simulate);
+fn standalone_server_keeps_acknowledged_writes() {
+    Seeds { test: "standalone_server_keeps", few: 12, many: 500 }.run(simulate);
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run() {
+fn standalone_simulation_is_deterministic() {
     [7, 8].into_iter().for_each(|seed| must_repeat(seed, simulate));
 }
 
 #[test]
-fn full_disks_are_deleted_from_and_take_data_again() {
+fn full_disk_accepts_writes_after_deletes() {
     let (large, small) = (3 << 20, 48 << 10);
     let mut orders = vec![[large, small, 0]];
     if std::env::var_os("CAIRN_LONG").is_some_and(|value| value == "1") {
@@ -78,31 +78,31 @@ fn full_disks_are_deleted_from_and_take_data_again() {
 }
 
 #[test]
-fn a_leader_whose_calendar_was_ten_years_ahead_leaves_no_trace_but_dates() {
+fn leader_clock_jump_does_not_delay_repair() {
     on_own_stack(cluster::accidents::a_leader_ten_years_ahead);
 }
 
 #[test]
-fn two_minutes_without_a_quorum_end_no_session() {
+fn sessions_survive_quorum_outage() {
     on_own_stack(cluster::accidents::two_minutes_without_a_quorum);
 }
 
 #[test]
-fn two_machines_that_are_off_for_fifty_minutes_move_nothing() {
+fn outage_of_fifty_minutes_moves_no_data() {
     on_own_stack(cluster::accidents::two_of_six_are_off_for_fifty_minutes);
 }
 
 #[test]
-fn drives_under_the_log_die_and_are_replaced() {
-    Seeds { test: "drives_under_the_log", few: 12, many: 500 }.run(cluster::replacing::simulate);
+fn log_drives_fail_and_are_replaced() {
+    Seeds { test: "log_drives_fail", few: 12, many: 500 }.run(cluster::replacing::simulate);
 }
 
 #[test]
-fn a_cluster_keeps_what_it_acknowledged() {
-    Seeds { test: "a_cluster_keeps", few: 200, many: 5_000 }.run(cluster::simulate);
+fn cluster_keeps_acknowledged_writes() {
+    Seeds { test: "cluster_keeps", few: 200, many: 5_000 }.run(cluster::simulate);
 }
 
 #[test]
-fn the_same_seed_gives_the_same_cluster() {
+fn cluster_simulation_is_deterministic() {
     [3, 4].into_iter().for_each(|seed| must_repeat(seed, cluster::simulate));
 }

@@ -1,5 +1,5 @@
-//! Panics of tasks. A runtime catches them, and what they say (a broken invariant is an assertion) would be lost with the
-//! task; a simulation fails of each. It runs on one thread, so its panics are those of the thread.
+//! Records panics of spawned tasks. The runtime catches them, so a failed assertion would otherwise go unnoticed. Each
+//! simulation runs on one thread, so the record is thread-local.
 
 use std::cell::RefCell;
 use std::sync::Once;
@@ -8,7 +8,7 @@ thread_local! {
     static SEEN: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
-/// From now on panics of this thread are remembered, and none is yet.
+/// Clears this thread's record and starts recording.
 pub fn watch() {
     static HOOKED: Once = Once::new();
     HOOKED.call_once(|| {
@@ -21,7 +21,7 @@ pub fn watch() {
     SEEN.with_borrow_mut(Vec::clear);
 }
 
-/// What the first of them said; nothing where there was none.
+/// The message of the first panic, or an empty string.
 pub fn first() -> String {
     SEEN.with_borrow(|seen| seen.first().cloned().unwrap_or_default())
 }

@@ -1,4 +1,4 @@
-//! Many seeds of one simulation, as many at a time as there are processors. Each is a world of its own.
+//! Runs many seeds of a simulation in parallel, one per core.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
@@ -6,25 +6,24 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::panics;
 
-/// Simulations are deep: a whole cluster is one future.
+/// A whole cluster is a single future, which needs a large stack.
 const STACK_BYTES: usize = 64 << 20;
 
-/// Which seeds are run.
 pub struct Seeds {
-    /// What the test is called, for whoever replays one.
+    /// The test name, for the replay command.
     pub test: &'static str,
-    /// How many in the short mode.
+    /// The number of seeds by default.
     pub few: u64,
-    /// How many in the long mode.
+    /// The number of seeds with `CAIRN_LONG=1`.
     pub many: u64,
 }
 
 impl Seeds {
-    /// Runs them: one where `CAIRN_SEED` names it, which tells what happens; else `CAIRN_SEEDS` many, from `CAIRN_FIRST` on; or
-    /// `few`, or with `CAIRN_LONG=1` `many` that nobody has seen before.
+    /// `CAIRN_SEED` replays one seed and prints its trace. `CAIRN_SEEDS` and `CAIRN_FIRST` set the count and the first
+    /// seed. `CAIRN_LONG=1` starts from a random seed.
     pub fn run(&self, simulate: impl Fn(u64) -> Vec<String> + Sync) {
         let number = |name: &str| -> Option<u64> {
-            std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
+            std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
         };
         if let Some(seed) = number("CAIRN_SEED") {
             on_own_stack(|| drop(simulate(seed)));
@@ -60,12 +59,12 @@ impl Seeds {
     }
 }
 
-/// Runs one simulation where there is room for it.
+/// Runs a simulation on a thread with a large stack.
 pub fn on_own_stack(run: impl FnOnce() + Send) {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, run).unwrap();
         if thread.join().is_err() {
-            panic!("this seed fails");
+            panic!("the simulation failed");
         }
     });
 }

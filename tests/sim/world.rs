@@ -1,4 +1,4 @@
-//! One machine: its disk, its clock, and the lives of the server on it.
+//! Simulation of a standalone server across crashes, restarts and drive losses.
 
 mod full;
 
@@ -30,22 +30,20 @@ use rand::{RngExt, SeedableRng};
 use crate::client::{Client, Ending};
 use crate::model::Model;
 
-/// The bucket that everything goes to.
 const BUCKET: &str = "simulated";
 
-/// Requests that each of the clients sends in one life.
+/// Requests per client and boot.
 const REQUESTS: usize = 40;
 
-/// Clients at a time.
 const CLIENTS: usize = 3;
 
-/// One of so many requests is a whole upload in parts.
+/// One request in this many is a multipart upload.
 const UPLOADS_ONE_IN: u32 = 50;
 
-/// The least that a part may have which is not the last one.
+/// The S3 minimum size of every part but the last.
 const PART_BYTES: usize = 5 << 20;
 
-/// How long the data may take to be fully redundant again, in simulated time.
+/// Simulated time allowed to restore full redundancy.
 const HEALING: Duration = Duration::from_secs(120);
 
 /// A clock that follows tokio's, which a simulation pauses.
@@ -65,24 +63,20 @@ impl Clock for SimulatedClock {
     }
 }
 
-/// What outlives a life.
+/// State that persists across server restarts.
 pub struct World {
-    /// Decides what happens.
     pub chance: StdRng,
-    /// The disk.
     pub files: FaultyFiles,
-    /// What happened so far.
     pub trace: Vec<String>,
     entropy: Arc<dyn Entropy>,
     model: Model,
     wall: WallTime,
     has_bucket: bool,
-    /// Whether everything was fully redundant when it was last looked at, and no drive was lost since.
+    /// Whether the last check found full redundancy and no drive has been lost since.
     whole: bool,
 }
 
 impl World {
-    /// A machine that was never started.
     pub fn new(seed: u64) -> Self {
         Self {
             chance: StdRng::seed_from_u64(seed),
@@ -96,7 +90,6 @@ impl World {
         }
     }
 
-    /// Adds a line to what happened.
     pub fn note(&mut self, line: String) {
         if std::env::var_os("CAIRN_SEED").is_some() {
             eprintln!("{line}");
@@ -108,20 +101,21 @@ impl World {
         Path::new("/data")
     }
 
-    /// Starts the server, checks everything, works it until it ends. Without faults it is then healed and checked again.
+    /// Starts the server, verifies its contents and runs the workload. Without faults, also waits for repair and
+    /// verifies again.
     pub fn live(&mut self, faults: bool) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(async {
             let clock = Arc::new(SimulatedClock { start: tokio::time::Instant::now(), wall: self.wall });
             match self.start(clock.clone()).await {
                 Ok(assembly) => self.work(assembly, faults).await,
-                // The power went during the start: the next one finds what it left.
-                Err(error) if faults => self.note(format!("no start: {error:#}")),
-                Err(error) => panic!("the server does not start on a sound disk: {error:#}"),
+                // Power was cut during startup. The next start must recover from that.
+                Err(error) if faults => self.note(format!("start failed: {error:#}")),
+                Err(error) => panic!("the server does not start on a healthy disk: {error:#}"),
             }
             self.wall = WallTime(clock.wall().0 + 1000);
         });
-        // Dropping the runtime drops every task where it stands, as a kill does.
+        // Dropping the runtime cancels every task, like SIGKILL.
     }
 
     async fn start(&self, clock: Arc<dyn Clock>) -> anyhow::Result<Assembly> {
@@ -154,14 +148,14 @@ impl World {
         if !self.has_bucket {
             let (status, _) = client.send("PUT", &format!("/{BUCKET}"), "", Bytes::new()).await;
             self.note(format!("bucket: {status}"));
-            // 409: an earlier life made it and was cut off before it could say so.
+            // 409: an earlier boot created the bucket but crashed before it responded.
             self.has_bucket = status == 200 || status == 409;
             if !self.has_bucket {
                 return;
             }
         }
         if !self.check(&client).await {
-            assert!(faults, "reads fail on a sound disk");
+            assert!(faults, "reads fail on a healthy disk");
             return;
         }
         self.write(&client).await;
@@ -174,14 +168,14 @@ impl World {
             }
             return;
         }
-        assert!(self.whole, "not healed within {HEALING:?} on a sound disk: {:?}", assembly.meter());
-        assert!(self.check(&client).await, "reads fail on a healed disk");
+        assert!(self.whole, "not repaired within {HEALING:?} on a healthy disk: {:?}", assembly.meter());
+        assert!(self.check(&client).await, "reads fail after repair");
         self.audit(&assembly).await;
         drop(client);
         assembly.stop().await.unwrap();
     }
 
-    /// Reads every key that was ever written, and lists. False when the server is not able to any more.
+    /// Checks every key and a listing against the model. Returns false if the server fails a request.
     async fn check(&mut self, client: &Client) -> bool {
         for key in self.model.keys() {
             let (status, body) = client.send("GET", &format!("/{BUCKET}/{key}"), "", Bytes::new()).await;
@@ -243,40 +237,39 @@ impl World {
         for (key, wrote, status, acknowledged) in told.into_iter().flatten() {
             let length = wrote.as_ref().map(|body| body.as_ref().map(Bytes::len));
             self.trace.push(format!("{key} {length:?} -> {status}"));
-            // What was never asked for cannot be there.
+            // An upload whose completion was never requested cannot have changed the key.
             if let Some(body) = wrote {
                 self.model.wrote(&key, body, acknowledged);
             }
         }
     }
 
-    /// Liveness: once the faults have stopped, redundancy comes back within a bound. While they have not, it may not; the
-    /// power may be off already.
+    /// Liveness: returns whether redundancy is restored in time. This is guaranteed only after faults have stopped.
     async fn heals(&mut self, assembly: &Assembly) -> bool {
         let began = tokio::time::Instant::now();
         while began.elapsed() < HEALING {
             let found = assembly.meter().redundancy();
             if found.as_of_index.is_some() && found.stripes_exposed == 0 && found.drives_unlisted == 0 {
-                self.note(format!("{} stripes are whole", found.stripes));
+                self.note(format!("{} stripes are fully redundant", found.stripes));
                 return true;
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        self.note(format!("not healed: {:?}", assembly.meter().redundancy()));
+        self.note(format!("not repaired: {:?}", assembly.meter().redundancy()));
         false
     }
 
-    /// The rows agree with each other: every invariant that can be checked from rows alone.
+    /// Checks every invariant that depends only on the rows.
     async fn audit(&mut self, assembly: &Assembly) {
         let view = assembly.client().read().await.unwrap();
         let quarantine = QuarantineRow::get(&view, &()).unwrap().unwrap_or_default();
-        assert_eq!(quarantine.rollback_before.0, 0, "a crash or a partition was taken for a rollback");
+        assert_eq!(quarantine.rollback_before.0, 0, "a crash or a partition was mistaken for a rollback");
         let findings = cairn_state_machine::check::check(&view).unwrap();
         assert!(findings.is_empty(), "{findings:#?}");
     }
 
-    /// Two drives are gone before the next start, if all that was lost before has been rebuilt: losing more than m drives
-    /// loses data, and is no fault of the server.
+    /// Wipes two drives, provided earlier losses have been repaired. Losing more than m drives is expected to lose
+    /// data.
     pub fn lose_drives(&mut self) {
         if !std::mem::take(&mut self.whole) {
             return;

@@ -1,16 +1,16 @@
-//! The house rules that a compiler does not know: arrows between crates, a first line that says what a file is for, links
-//! and names that lead somewhere, files that hold one concept.
+//! Repository conventions that the compiler cannot check: crate dependencies, file headers and sizes, and references in
+//! the documentation.
 
-#![allow(clippy::unwrap_used, reason = "a test says what it expects by failing")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A file that is longer holds a second concept.
+/// A longer file should be split.
 const LINES_MAX: usize = 700;
 
-/// What each crate may depend on. Arrows run one way; tests and benches may use what they like.
+/// The crates that each crate may depend on. Dev-dependencies are not restricted.
 const ARROWS: [(&str, &[&str]); 19] = [
     ("cairn-core", &[]),
     ("cairn-loadgen", &["cairn-core"]),
@@ -78,7 +78,7 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Every tracked kind of file below the project, without what is built or fetched.
+/// All project files with this suffix, excluding build output.
 fn files(ending: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut open = vec![root().to_owned()];
@@ -105,7 +105,7 @@ fn shown(path: &Path) -> String {
 }
 
 #[test]
-fn arrows_between_crates_run_one_way() {
+fn crate_dependencies_follow_the_layering() {
     let allowed: BTreeMap<_, _> = ARROWS.into_iter().collect();
     let mut seen = 0;
     for manifest in files("Cargo.toml") {
@@ -114,7 +114,7 @@ fn arrows_between_crates_run_one_way() {
         if name == "cairn" {
             continue;
         }
-        let allowed = allowed.get(name).unwrap_or_else(|| panic!("{name} has no line in ARROWS"));
+        let allowed = allowed.get(name).unwrap_or_else(|| panic!("{name} has no entry in ALLOWED_DEPENDENCIES"));
         let section = text.split("[dependencies]").nth(1).unwrap_or_default().split("\n[").next().unwrap_or_default();
         for dependency in section.lines().filter_map(|line| line.split(['.', ' ']).next()) {
             if dependency == "cairn" || dependency.starts_with("cairn-") {
@@ -127,7 +127,7 @@ fn arrows_between_crates_run_one_way() {
 }
 
 #[test]
-fn every_file_says_what_it_is_for_and_holds_one_concept() {
+fn files_have_a_header_and_a_bounded_length() {
     let mut wrong = Vec::new();
     for path in files(".rs") {
         let text = fs::read_to_string(&path).unwrap();
@@ -143,7 +143,7 @@ fn every_file_says_what_it_is_for_and_holds_one_concept() {
 }
 
 #[test]
-fn links_in_the_documents_lead_somewhere() {
+fn documentation_links_resolve() {
     let mut broken = Vec::new();
     for path in files(".md") {
         let text = fs::read_to_string(&path).unwrap();
@@ -159,13 +159,13 @@ fn links_in_the_documents_lead_somewhere() {
 }
 
 #[test]
-fn files_and_tests_that_the_documents_name_are_there() {
+fn documented_files_and_tests_exist() {
     let code: String = files(".rs").iter().map(|path| fs::read_to_string(path).unwrap()).collect();
     let mut gone = Vec::new();
     for path in files(".md") {
         let text = fs::read_to_string(&path).unwrap();
         let says_tests = path.ends_with("docs/invariants.md");
-        // Every second piece stands between backticks.
+        // Every second piece is enclosed in backticks.
         for name in text.split('`').skip(1).step_by(2) {
             let found = if name.contains('/') && name.ends_with(".rs") {
                 [root(), path.parent().unwrap()].iter().any(|dir| dir.join(name).exists())
@@ -210,7 +210,7 @@ fn every_crate_has_a_readme() {
 }
 
 #[test]
-fn decisions_are_numbered_without_gaps() {
+fn adrs_are_numbered_without_gaps() {
     let mut numbers: Vec<u32> = files(".md")
         .iter()
         .filter(|path| path.parent().unwrap().ends_with("docs/adr"))

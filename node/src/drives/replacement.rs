@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairn_admin_api::api::drive::AddedDrive;
-use cairn_admin_api::api::drive::AddedDrive;
 use cairn_core::{ClusterId, DriveId, Drives, Geometry, NodeId};
 use cairn_metadata::Client;
 use cairn_repair::census::drive_states;
@@ -111,7 +110,7 @@ impl Newcomers {
         if let Some(covered) = self.client.covered() {
             return Err(TakeInError::Refused(covered.to_string()));
         }
-        let unavailable = |error: &dyn fmt::Display| TakeInError::Unavailable(error.to_string());
+        let unavailable = |error: &dyn std::fmt::Display| TakeInError::Unavailable(error.to_string());
         let view = self.client.read().await.map_err(|error| unavailable(&error))?;
         let known = drive_states(&view).map_err(|error| unavailable(&error))?;
         let names = Names::read(&view).map_err(|error| unavailable(&error))?;

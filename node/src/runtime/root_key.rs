@@ -24,7 +24,7 @@ use crate::drives::locked::Rooms;
 use crate::drives::raft_identity::FIRST_VOTER;
 use crate::drives::topology::new_drive;
 use crate::environment::Parts;
-use crate::runtime::storage::Core;
+use crate::runtime::metadata_store::Core;
 
 /// How often a node without a usable root key checks whether another node has set one.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -1,22 +1,19 @@
-//! aws-cli and boto3, in an environment of their own below the target directory: made once, used by every test.
+//! Installs aws-cli and boto3 once, in a virtual environment below the target directory.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// Where the clients are.
 #[derive(Debug, Clone)]
 pub struct Clients {
     bin: PathBuf,
 }
 
-/// What is installed: the versions are pinned in a file of the project.
 const REQUIREMENTS: &str = include_str!("../../s3/requirements.txt");
 
 impl Clients {
-    /// The clients, or `None` when the person who runs the tests has no use for them (`CAIRN_NO_CLIENTS=1`), which is
-    /// said aloud. Panics with one line when they cannot be installed.
+    /// Returns `None` and prints a notice if `CAIRN_NO_CLIENTS=1`. Panics if the installation fails.
     pub fn get(target: &Path) -> Option<&'static Self> {
         static CLIENTS: OnceLock<Option<Clients>> = OnceLock::new();
         CLIENTS
@@ -35,7 +32,7 @@ impl Clients {
     fn install(dir: &Path) -> Result<Self, String> {
         let said = |error: std::io::Error| error.to_string();
         fs::create_dir_all(dir).map_err(said)?;
-        // Two test programs may come here at once: the second waits until the first is done.
+        // The lock serializes installations by concurrent test binaries.
         let lock = fs::File::create(dir.join("lock")).map_err(said)?;
         lock.lock().map_err(said)?;
         let clients = Self { bin: dir.join("venv/bin") };
@@ -51,12 +48,11 @@ impl Clients {
         Ok(clients)
     }
 
-    /// The Python that has boto3.
+    /// A Python interpreter with boto3.
     pub fn python(&self) -> Command {
         Command::new(self.bin.join("python"))
     }
 
-    /// aws-cli.
     pub fn aws(&self) -> Command {
         let mut command = self.python();
         command.arg(self.bin.join("aws"));

@@ -1,16 +1,10 @@
-//! What clients saw of a store, and whether one order of everything explains it: linearizability, key by key.
+//! Records client operations and checks them for linearizability, key by key.
 //!
-//! ```text
-//! begin(client, key, ask) ---- the store is asked ---- end(id, answer)          check()
-//!        |                                                |                         |
-//!        +------ a counter orders calls and answers ------+      for each key: an order in which each operation takes
-//!                                                                effect once, between its call and its answer
-//! ```
+//! A counter orders invocations and responses; no clock is involved. An operation precedes another if its response was
+//! recorded before the other was invoked. An operation without a response, or with [`OpResult::Unknown`], may take
+//! effect at any time after its invocation, or never.
 //!
-//! No clock is involved: an operation comes before another one if its answer was noted before the other was called. One that
-//! was never answered, or answered with [`Answer::Unknown`], may take effect at any moment after its call, or never.
-//!
-//! A listing is noted as a [`Ask::Get`] of each key that it should show. The search itself is in `search`.
+//! A listing is recorded as a [`Request::Get`] of each key it covers. The algorithm is in `search`.
 
 mod search;
 
@@ -20,52 +14,43 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use search::{Outcome, Step};
 
-/// States that the search of one key may visit. A thousand operations of ten clients need some thousands.
+/// Limit on the states visited per key. A thousand operations by ten clients need a few thousand.
 const STATES_MAX: usize = 2_000_000;
 
-/// Steps of the best order that a story tells; those before them explain nothing.
+/// How many of the last steps of the longest linearization a violation report shows.
 const STORY_STEPS: usize = 16;
 
-/// What was asked for. Contents are known by their ETag, or by any other name that equal contents share.
+/// A client request. Values are identified by ETag, or by any other name that equal contents share.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ask {
-    /// What is there.
     Get,
-    /// This content from now on.
     Put(String),
-    /// This content, if nothing is there: `If-None-Match: *`.
+    /// A write with `If-None-Match: *`.
     Create(String),
-    /// Another content in place of this one: `If-Match`.
+    /// A write with `If-Match`.
     Replace {
-        /// What must be there.
         expected: String,
-        /// What is there then.
         new: String,
     },
-    /// Nothing from now on.
     Delete,
 }
 
-/// What was answered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// It is done.
     Done,
-    /// The condition did not hold: 412, or 404 where something should have been replaced.
+    /// The condition failed: 412, or 404 for `If-Match`.
     Differs,
-    /// A get: this is there, or nothing.
+    /// The result of a get.
     Found(Option<String>),
-    /// It was refused before it could have an effect.
+    /// Rejected without any effect.
     Refused,
-    /// Nobody knows: a time-out, a lost connection, a 5xx behind which it may still happen.
+    /// A timeout, a lost connection or a 5xx. The operation may still take effect.
     Unknown,
 }
 
-/// An operation that was begun.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct OperationId(usize);
 
-/// One operation of one client.
 #[derive(Debug, Clone)]
 struct Event {
     client: u64,
@@ -75,7 +60,7 @@ struct Event {
     answered: Option<(u64, Answer)>,
 }
 
-/// Everything that clients saw. It is shared by all of them.
+/// The operations of all clients.
 #[derive(Debug, Default)]
 pub struct History(Mutex<Recorded>);
 
@@ -93,7 +78,6 @@ impl Recorded {
 }
 
 impl History {
-    /// Nothing was seen yet, and no key has a content.
     pub fn new() -> Self {
         Self::default()
     }
@@ -102,7 +86,7 @@ impl History {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A client is about to ask. A client may ask several things at a time.
+    /// Records an invocation. A client may have several operations in flight.
     pub fn begin(&self, client: u64, key: &str, ask: Ask) -> OperationId {
         let mut recorded = self.recorded();
         let called = recorded.moment();
@@ -110,32 +94,30 @@ impl History {
         OperationId(recorded.events.len() - 1)
     }
 
-    /// It was answered. An operation that never is may have happened.
+    /// Records a response. An operation without one may have taken effect.
     pub fn end(&self, operation: OperationId, answer: Answer) {
         let mut recorded = self.recorded();
         let moment = recorded.moment();
         let event = &mut recorded.events[operation.0];
-        assert!(event.answered.is_none(), "an operation is answered once: {event:?}");
-        assert!(event.fits(&answer), "{:?} is never answered {answer:?}", event.ask);
+        assert!(event.answered.is_none(), "duplicate response: {event:?}");
+        assert!(event.fits(&answer), "{:?} cannot return {answer:?}", event.ask);
         event.answered = Some((moment, answer));
     }
 
-    /// How many operations were begun.
     pub fn len(&self) -> usize {
         self.recorded().events.len()
     }
 
-    /// Whether nothing was asked yet.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The keys that were ever asked for.
+    /// All keys that occur in the history.
     pub fn keys(&self) -> BTreeSet<String> {
         self.recorded().events.iter().map(|event| event.key.clone()).collect()
     }
 
-    /// Looks for an order of each key that explains it all.
+    /// Searches for a linearization of each key's operations.
     pub fn check(&self) -> Result<(), Violation> {
         self.check_within(STATES_MAX)
     }
@@ -160,7 +142,7 @@ impl Event {
         }
     }
 
-    /// What the search has to explain; none where there is nothing to explain, and nothing that could explain.
+    /// Converts the event for the search. `None` if it neither observed nor could have changed the value.
     fn step<'a>(&'a self, names: &mut Names<'a>) -> Option<Step> {
         let (needs, value) = match &self.ask {
             Ask::Get => (None, None),
@@ -178,14 +160,14 @@ impl Event {
             Some((at, Answer::Done)) => (Some(*at), sets),
             Some((at, Answer::Found(found))) => (Some(*at), Outcome::Sees(names.number(found.as_ref()))),
             Some((at, Answer::Differs)) => {
-                (Some(*at), Outcome::Misses(needs.expect("only what has a condition is answered so")))
+                (Some(*at), Outcome::Misses(needs.expect("only conditional writes fail a condition")))
             }
         };
         Some(Step { called: self.called, answered, outcome })
     }
 }
 
-/// Contents as small numbers, for the search. Nothing is number 0.
+/// Interns values as integers for the search. 0 means absent.
 #[derive(Debug, Default)]
 struct Names<'a>(BTreeMap<&'a str, u32>);
 
@@ -219,12 +201,11 @@ fn check_key(key: &str, events: &[&Event], states_max: usize) -> Result<(), Viol
     })
 }
 
-/// What no order explains.
+/// A history for which no linearization was found.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub struct Violation {
-    /// Of which key.
     pub key: String,
-    /// The search was given up: there may be an order, and the history is too long to be judged.
+    /// The search hit its state limit, so a linearization may still exist.
     pub undecided: bool,
     operations: usize,
     explained: usize,
@@ -239,14 +220,14 @@ impl fmt::Display for Violation {
         if self.undecided {
             writeln!(
                 f,
-                "whether an order explains what was seen of {key} could not be decided: too many operations overlap."
+                "linearizability of {key} is undecided: too many operations overlap."
             )?;
         } else {
-            writeln!(f, "no order explains what was seen of {key}.")?;
+            writeln!(f, "the history of {key} is not linearizable.")?;
         }
-        writeln!(f, "The longest one has {explained} of {operations} operations, and ends with")?;
+        writeln!(f, "The longest linearization has {explained} of {operations} operations, and ends with")?;
         self.order.iter().try_for_each(|line| writeln!(f, "    {line}"))?;
-        writeln!(f, "Then there is {}, and these had to come next:", shown(self.value.as_deref()))?;
+        writeln!(f, "The value is then {}, and one of these must come next:", shown(self.value.as_deref()))?;
         self.next.iter().try_for_each(|line| writeln!(f, "    {line}"))
     }
 }
@@ -266,16 +247,16 @@ impl fmt::Display for Event {
         match &self.ask {
             Ask::Get => f.write_str("get")?,
             Ask::Put(new) => write!(f, "put {new}")?,
-            Ask::Create(new) => write!(f, "put {new} where nothing is")?,
-            Ask::Replace { expected, new } => write!(f, "put {new} in place of {expected}")?,
+            Ask::Create(new) => write!(f, "put {new} if absent")?,
+            Ask::Replace { expected, new } => write!(f, "put {new} if {expected}")?,
             Ask::Delete => f.write_str("delete")?,
         }
         match self.answered.as_ref().map(|(_, answer)| answer) {
             Some(Answer::Done) => f.write_str(" -> done"),
-            Some(Answer::Differs) => f.write_str(" -> something else is there"),
+            Some(Answer::Differs) => f.write_str(" -> condition failed"),
             Some(Answer::Found(found)) => write!(f, " -> {}", shown(found.as_deref())),
             Some(Answer::Refused) => f.write_str(" -> refused"),
-            Some(Answer::Unknown) | None => f.write_str(" -> nobody knows"),
+            Some(Answer::Unknown) | None => f.write_str(" -> unknown"),
         }
     }
 }

@@ -1,15 +1,14 @@
-//! Real servers for tests.
+//! Test harness for real Cairn processes.
 //!
-//! - [`server`]: a `cairn dev` process on a free loopback port; killed, restarted, and ended by its pid when the test ends,
-//!   however it ends
-//! - [`cluster`]: `cairn dev --processes N`, whose nodes are killed and started again one by one
-//! - [`s3`]: a small S3 client that never retries and tells "failed" from "may have happened"
-//! - [`clients`]: aws-cli and boto3 in an environment of their own below the target directory
-//! - [`disks`]: small real filesystems, and another program that fills them
-//! - [`measure`]: a load for a server, and what it takes for that
-//! - [`history`]: what clients saw, and whether an order of everything explains it
-//! - [`site`]: machines with nodes on them, as the documentation speaks of them; [`page`]: one of its pages, run
-//! - [`seed`]: the seed of a randomised test, printed so that a failure can be replayed
+//! - [`server`]: one server process on a free loopback port
+//! - [`cluster`]: a cluster started by `cairn dev --processes N`
+//! - [`testbed`]: named machines as the documentation uses them; [`page`]: runs a documentation page on them
+//! - [`s3`]: an S3 client that never retries and distinguishes failures from unknown outcomes
+//! - [`clients`]: aws-cli and boto3
+//! - [`disks`]: small real filesystems for out-of-space tests
+//! - [`measure`]: helpers for benchmarks
+//! - [`history`]: the linearizability checker
+//! - [`seed`]: reproducible seeds for randomized tests
 
 pub mod clients;
 pub mod cluster;

@@ -1,11 +1,11 @@
-//! A page of the documentation as a test: the commands that its `console` blocks show, and what they print.
+//! Runs the `console` blocks of a documentation page and compares their output.
 //!
 //! ```text
-//! one$ cairn node ls                 a command, on the machine `one`
-//! NODE   STANDING  ...               words are compared, not blanks; `...` stands for any words
-//! 4f7a.. alive     ...               `4f7a..` stands for one word, the same one wherever the page has it again
-//! ...                                alone: any lines
-//! cairn: ...                         the command is refused; without such a line it must go well
+//! one$ cairn node ls         a command on the machine `one`
+//! NODE   STATE     ...       compared word by word; `...` matches any words
+//! 4f7a.. alive     ...       a placeholder: matches one word, the same throughout the page
+//! ...                        on its own, matches any lines
+//! cairn: ...                 the command must fail; without such a line it must succeed
 //! ```
 
 use std::collections::BTreeMap;
@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 
 use crate::site::Site;
 
-/// How long a command that only looks may take until it prints what the page says.
+/// How long a read-only command is retried until its output matches.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Commands that may be repeated, because they change nothing.
+/// Commands that are safe to retry.
 const LOOKS: [&str; 13] = [
     "cairn status",
     "cairn doctor",
@@ -33,18 +33,15 @@ const LOOKS: [&str; 13] = [
     "cairn repair status",
 ];
 
-/// One command of a page.
+/// A command and its expected output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
-    /// On which machine.
     pub machine: String,
-    /// What is typed.
     pub command: String,
-    /// What is printed.
     pub printed: Vec<String>,
 }
 
-/// What stands under one heading of a page.
+/// The section under a second-level heading.
 pub fn part<'a>(page: &'a str, heading: &str) -> &'a str {
     let (_, part) = page.split_once(&format!("\n## {heading}\n")).expect("the page has this heading");
     part.split_once("\n## ").map_or(part, |(part, _)| part)
@@ -71,18 +68,18 @@ fn is_name(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_lowercase())
 }
 
-/// What the words of a page that end in two dots stand for.
+/// The values bound to placeholders.
 #[derive(Debug, Clone, Default)]
 pub struct Meanings(BTreeMap<String, String>);
 
 impl Meanings {
-    /// A command with every such word replaced.
+    /// Substitutes bound placeholders in a command.
     pub fn fill(&self, command: &str) -> String {
         let word = |word: &str| self.0.get(word).map_or(word, String::as_str).to_owned();
         command.split(' ').map(word).collect::<Vec<_>>().join(" ")
     }
 
-    /// Whether these lines are what the page says. Learns what words stand for where they are.
+    /// Matches output against the expected lines, and binds new placeholders on success.
     pub fn agree(&mut self, page: &[String], printed: &str) -> bool {
         let lines: Vec<&str> = printed.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
         let page: Vec<&str> = page.iter().map(|line| line.trim()).filter(|line| !line.is_empty()).collect();
@@ -119,7 +116,7 @@ fn words_agree(meanings: &mut Meanings, page: &[&str], words: &[&str]) -> bool {
     }
 }
 
-/// What was learned on a way that leads nowhere is forgotten.
+/// Keeps new bindings only if the match succeeds.
 fn attempt(meanings: &mut Meanings, way: impl FnOnce(&mut Meanings) -> bool) -> bool {
     let mut learned = meanings.clone();
     let leads = way(&mut learned);
@@ -136,11 +133,11 @@ fn word_agrees(meanings: &mut Meanings, said: &str, word: &str) -> bool {
     known == word
 }
 
-/// Runs a page. What only looks is repeated until it prints what the page says; anything else must print it at once.
+/// Runs a page. Read-only commands are retried until they match; all others must match at once.
 pub fn run(site: &mut Site, page: &str) {
     let mut meanings = Meanings::default();
     let steps = steps(page);
-    assert!(!steps.is_empty(), "a page without commands shows nothing");
+    assert!(!steps.is_empty(), "the page has no commands");
     for Step { machine, command, printed } in steps {
         let typed = meanings.fill(&command);
         let looks = LOOKS.iter().any(|look| typed.starts_with(look));
@@ -153,7 +150,7 @@ pub fn run(site: &mut Site, page: &str) {
                 break;
             }
             let late = !looks || began.elapsed() > PATIENCE;
-            assert!(!late, "{machine}$ {typed}\nthe page says:\n{}\n\nand it printed:\n{found}", printed.join("\n"));
+            assert!(!late, "{machine}$ {typed}\nexpected:\n{}\n\nactual:\n{found}", printed.join("\n"));
             std::thread::sleep(Duration::from_millis(200));
         }
         println!("{machine}$ {command}: {:?}", began.elapsed());
@@ -169,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_gives_its_commands() {
+    fn steps_are_parsed_from_console_blocks() {
         let page = "text\n```console\none$ cairn a\nA  B\ntwo$ cairn b\n```\n```sh\none$ not this\n```\n";
         let found = steps(page);
         assert_eq!(found.len(), 2);
@@ -178,18 +175,18 @@ mod tests {
     }
 
     #[test]
-    fn a_part_ends_where_the_next_one_begins() {
+    fn section_ends_at_next_heading() {
         let page = "# A\n\n## B\nb\n### b\nc\n\n## C\nd\n";
         assert_eq!((part(page, "B"), part(page, "C")), ("b\n### b\nc\n", "d\n"));
     }
 
     #[test]
-    fn words_are_compared_and_some_are_learned() {
+    fn placeholders_bind_to_one_word() {
         let mut meanings = Meanings::default();
         assert!(agree(&mut meanings, "NODE  S3\n4f.. alive", "NODE S3\n77aa     alive\n"));
         assert_eq!(meanings.fill("cairn node show 4f.."), "cairn node show 77aa");
         assert!(agree(&mut meanings, "node 4f.., which ...\n...\nend", "node 77aa, which is it\n1\n2\nend"));
-        assert!(!agree(&mut meanings, "4f..", "88bb"), "another one than before");
+        assert!(!agree(&mut meanings, "4f..", "88bb"), "the placeholder is already bound");
         assert!(!agree(&mut meanings, "a b", "a c") && !agree(&mut meanings, "a", "a\nb"));
         assert!(!agree(&mut meanings, "a\nb", "a") && !agree(&mut meanings, "", "a"));
     }

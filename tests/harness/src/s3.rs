@@ -1,5 +1,4 @@
-//! A small S3 client. It never retries, so that a test knows what it was told; and an answer that did not come is
-//! "may have happened", never "failed".
+//! A minimal S3 client. It never retries, and reports a missing response as an unknown outcome rather than a failure.
 
 use bytes::Bytes;
 use cairn_admin_api::client::signature::{self, Request};
@@ -12,17 +11,15 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 
-/// What came of a request.
 #[derive(Debug, Clone)]
 pub enum Answer {
-    /// The server answered.
     Said(StatusCode, Bytes),
-    /// No whole answer came: it may have happened.
+    /// No complete response arrived. The request may have taken effect.
     Unknown(String),
 }
 
 impl Answer {
-    /// The body of a success.
+    /// Returns the body. Panics unless the status is 2xx.
     pub fn ok(self) -> Bytes {
         match self {
             Self::Said(status, body) if status.is_success() => body,
@@ -30,12 +27,12 @@ impl Answer {
         }
     }
 
-    /// Whether the server said that it happened.
+    /// Whether a 2xx response arrived.
     pub fn happened(&self) -> bool {
         matches!(self, Self::Said(status, _) if status.is_success())
     }
 
-    /// The status, if one came.
+    /// The status, if a response arrived.
     pub fn status(&self) -> Option<u16> {
         match self {
             Self::Said(status, _) => Some(status.as_u16()),
@@ -44,7 +41,6 @@ impl Answer {
     }
 }
 
-/// A client of one server.
 #[derive(Debug, Clone)]
 pub struct S3 {
     endpoint: String,
@@ -53,13 +49,13 @@ pub struct S3 {
 }
 
 impl S3 {
-    /// Speaks to an address such as `http://127.0.0.1:9000`.
+    /// `endpoint` is a URL such as `http://127.0.0.1:9000`.
     pub fn new(endpoint: &str, credentials: Credentials) -> Self {
         let http = Client::builder(TokioExecutor::new()).build_http();
         Self { endpoint: endpoint.trim_end_matches('/').to_owned(), credentials, http }
     }
 
-    /// Sends one request. `query` is encoded and sorted, as it is signed.
+    /// Signs and sends a request. `query` must be in canonical form: encoded and sorted.
     pub async fn request(
         &self,
         method: &str,
@@ -81,28 +77,24 @@ impl S3 {
         send(&self.http, request.body(Full::new(body)).expect("a well-formed request")).await
     }
 
-    /// Makes a bucket.
     pub async fn make_bucket(&self, bucket: &str) -> Answer {
         self.request("PUT", &format!("/{bucket}"), "", &[], Bytes::new()).await
     }
 
-    /// Puts an object.
     pub async fn put(&self, bucket: &str, key: &str, body: Bytes) -> Answer {
         self.request("PUT", &format!("/{bucket}/{key}"), "", &[], body).await
     }
 
-    /// Gets an object.
     pub async fn get(&self, bucket: &str, key: &str) -> Answer {
         self.request("GET", &format!("/{bucket}/{key}"), "", &[], Bytes::new()).await
     }
 
-    /// Deletes an object.
     pub async fn delete(&self, bucket: &str, key: &str) -> Answer {
         self.request("DELETE", &format!("/{bucket}/{key}"), "", &[], Bytes::new()).await
     }
 }
 
-/// Sends one request as it is, to a URL that says everything: a presigned one, or one that must be refused.
+/// Sends a request without signing it, for presigned URLs and anonymous access.
 pub async fn unsigned(method: &str, url: &str, body: Bytes) -> Answer {
     let request = hyper::Request::builder().method(method).uri(url).body(Full::new(body));
     let http = Client::builder(TokioExecutor::new()).build_http();

@@ -1,4 +1,4 @@
-//! Seeds: every random choice of a test comes from one number, which a failing test prints.
+//! Seeds for randomized tests. Each test prints its seed so that a failure can be replayed.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -8,7 +8,7 @@ use rand::{Rng, SeedableRng};
 pub struct Seed(pub u64);
 
 impl Seed {
-    /// Takes the seed from the environment or draws one, and says which.
+    /// Reads `CAIRN_SEED` or picks a random seed, and prints it.
     pub fn take(test: &str) -> Self {
         let seed = match std::env::var("CAIRN_SEED") {
             Ok(text) => text.parse().expect("CAIRN_SEED is a number"),
@@ -18,13 +18,11 @@ impl Seed {
         Self(seed)
     }
 
-    /// A generator that this seed decides.
     pub fn generator(self) -> StdRng {
         StdRng::seed_from_u64(self.0)
     }
 }
 
-/// So many bytes that depend on nothing but the generator.
 pub fn bytes(generator: &mut impl Rng, length: usize) -> bytes::Bytes {
     let mut bytes = vec![0; length];
     generator.fill_bytes(&mut bytes);

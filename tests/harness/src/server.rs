@@ -1,4 +1,4 @@
-//! A server as a process of its own.
+//! Starts, controls and stops a server process.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -11,24 +11,21 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::s3::S3;
 
-/// How long a start may take before the test gives up on it. Far more than a start takes, because two cores are shared.
+/// Generous, because the test machine may be heavily loaded.
 const START_PATIENCE: Duration = Duration::from_secs(180);
 
-/// How long a server may take to end after it was asked.
 const STOP_PATIENCE: Duration = Duration::from_secs(60);
 
-/// How a server is started.
+/// The command line and environment of a server.
 #[derive(Debug, Clone)]
 pub struct Launch {
     /// The program: `env!("CARGO_BIN_EXE_cairn")`.
     pub program: PathBuf,
-    /// Its directory; of `cairn server`, the one for its state.
+    /// The data directory of `cairn dev`, or the state directory of `cairn server`.
     pub dir: PathBuf,
     /// The drives of `cairn server`; none for `cairn dev`.
     pub drives: Option<Vec<PathBuf>>,
-    /// More arguments.
     pub args: Vec<String>,
-    /// More environment.
     pub env: Vec<(String, String)>,
 }
 
@@ -44,13 +41,11 @@ impl Launch {
         Self { drives: Some(drives.to_vec()), ..Self::dev(program, state) }
     }
 
-    /// With more arguments.
     pub fn args(mut self, args: &[&str]) -> Self {
         self.args.extend(args.iter().map(|&arg| arg.to_owned()));
         self
     }
 
-    /// With a variable set.
     pub fn env(mut self, name: &str, value: &str) -> Self {
         self.env.push((name.to_owned(), value.to_owned()));
         self
@@ -68,7 +63,7 @@ impl Launch {
         command
     }
 
-    /// Starts it and waits until it serves.
+    /// Starts the server and waits until it serves.
     pub fn start(&self) -> Server {
         let mut child = self
             .command()
@@ -79,12 +74,12 @@ impl Launch {
             .expect("the program starts");
         let lines = BufReader::new(child.stdout.take().expect("its output is piped")).lines();
         let (sender, receiver) = mpsc::channel();
-        // The pipe is read to its end, so that the server never waits for a full one.
+        // Drain the pipe so that the server never blocks on it.
         std::thread::spawn(move || {
             for line in lines.map_while(Result::ok) {
                 if let Some(at) = line.find("http://").or_else(|| line.find("https://")) {
                     let endpoint = line[at..].split_whitespace().next().unwrap_or_default().to_owned();
-                    // The first address is waited for, others only by who wants them; nobody has to hear.
+                    // The receiver may already be gone.
                     drop(sender.send(endpoint));
                 }
             }
@@ -106,33 +101,33 @@ impl Launch {
         server
     }
 
-    /// Starts it, expecting that it ends by itself within this time, whether it came to serve or not.
+    /// Starts the server and waits for it to exit on its own.
     pub fn start_to_end(&self, patience: Duration) -> ExitStatus {
         let child = self.command().stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::inherit()).spawn();
         let mut child = child.expect("the program starts");
         ended(&mut child, patience).unwrap_or_else(|| {
             child.kill().expect("the child has not been waited for");
-            panic!("the server does not end by itself within {patience:?}")
+            panic!("the server did not exit within {patience:?}")
         })
     }
 
-    /// Starts it, expecting that it refuses: its exit status and what it said.
+    /// Runs a server that is expected to fail at startup. Returns its exit status and stderr.
     pub fn start_refused(&self) -> (ExitStatus, String) {
         let output = self.command().stdin(Stdio::null()).output().expect("the program starts");
         (output.status, String::from_utf8_lossy(&output.stderr).into_owned())
     }
 }
 
-/// What a command printed, and its exit code.
+/// Returns stdout and the exit code.
 fn said(output: &Output) -> (String, i32) {
     if !output.status.success() {
-        // Shown where the test fails.
+        // The test runner shows this only if the test fails.
         eprint!("{}", String::from_utf8_lossy(&output.stderr));
     }
     (String::from_utf8_lossy(&output.stdout).into_owned(), output.status.code().unwrap_or(-1))
 }
 
-/// Waits until a child has ended; nothing where it does not within this time.
+/// Waits for a child to exit. `None` on timeout.
 fn ended(child: &mut Child, patience: Duration) -> Option<ExitStatus> {
     let began = Instant::now();
     loop {
@@ -144,12 +139,12 @@ fn ended(child: &mut Child, patience: Duration) -> Option<ExitStatus> {
     }
 }
 
-/// A server that runs. Ended, by its pid, when this is dropped.
+/// A running server. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Server {
     child: Child,
     endpoint: String,
-    /// The addresses that it prints, as they come.
+    /// The URLs that the server prints, in order.
     addresses: Mutex<mpsc::Receiver<String>>,
     launch: Launch,
     started: Instant,
@@ -157,7 +152,6 @@ pub struct Server {
 }
 
 impl Server {
-    /// Where it serves S3.
     pub fn endpoint(&self) -> &str {
         &self.endpoint
     }
@@ -166,22 +160,20 @@ impl Server {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner).recv_timeout(patience)
     }
 
-    /// Where it tells metrics, if it was started so. To be asked once.
+    /// The metrics URL. Requires `--metrics`, and can be called only once.
     pub fn metrics(&self) -> String {
-        self.next_address(STOP_PATIENCE).expect("the address of the metrics is printed behind the endpoint")
+        self.next_address(STOP_PATIENCE).expect("the metrics URL is printed after the endpoint")
     }
 
-    /// Its directory.
     pub fn dir(&self) -> &Path {
         &self.launch.dir
     }
 
-    /// Its process.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Waits until it has let a disk go, so that it can be unmounted.
+    /// Waits until the server has closed all files on a disk.
     pub fn wait_until_closed(&self, disk: &Path, patience: Duration) {
         let began = Instant::now();
         while self.open_below(disk) > 0 {
@@ -190,24 +182,23 @@ impl Server {
         }
     }
 
-    /// How many files below a directory it has open.
+    /// The number of open files below a directory.
     fn open_below(&self, directory: &Path) -> usize {
-        let open = std::fs::read_dir(format!("/proc/{}/fd", self.pid())).expect("it runs");
+        let open = std::fs::read_dir(format!("/proc/{}/fd", self.pid())).expect("the server is running");
         let links = open.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
         links.filter(|link| link.starts_with(directory)).count()
     }
 
-    /// How long it took from the start of the process to the printed address.
+    /// The time from process start until the endpoint was printed.
     pub fn took_to_start(&self) -> Duration {
         self.took
     }
 
-    /// Its root key.
+    /// The root credentials.
     pub fn credentials(&self) -> Credentials {
-        Credentials::read(self.dir()).expect("the file is sound").expect("a server writes its credentials")
+        Credentials::read(self.dir()).expect("credentials.json is valid").expect("a server writes its credentials")
     }
 
-    /// A client of it.
     pub fn s3(&self) -> S3 {
         S3::new(&self.endpoint, self.credentials())
     }
@@ -217,46 +208,43 @@ impl Server {
         kill_process(pid, signal).expect("the child has not been waited for, so its pid is still its own");
     }
 
-    /// Power goes, as far as the process can tell.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(mut self) -> Launch {
         self.signal(Signal::KILL);
         self.child.wait().expect("a killed child ends");
         self.launch.clone()
     }
 
-    /// The program that it runs.
     pub fn program(&self) -> &Path {
         &self.launch.program
     }
 
-    /// Asks it to end, and waits until it has.
+    /// Sends SIGTERM and waits for the process to exit.
     pub fn stop(mut self) -> (Launch, ExitStatus) {
         let status = self.end();
         (self.launch.clone(), status)
     }
 
-    /// The same, for who keeps it in something else.
+    /// Like [`Self::stop`], without consuming the server.
     pub(crate) fn end(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
-        ended(&mut self.child, STOP_PATIENCE).expect("the server ends when it is asked to")
+        ended(&mut self.child, STOP_PATIENCE).expect("the server exits on SIGTERM")
     }
 
-    /// Waits until it has ended by itself.
+    /// Waits for the server to exit on its own.
     pub fn wait_for_end(mut self, patience: Duration) -> ExitStatus {
         ended(&mut self.child, patience)
-            .unwrap_or_else(|| panic!("the server does not end by itself within {patience:?}"))
+            .unwrap_or_else(|| panic!("the server did not exit within {patience:?}"))
     }
 
-    /// Runs `cairn` with a command against it; standard output and the exit code.
+    /// Runs a `cairn` command against this server. Returns stdout and the exit code.
     pub fn ask(&self, args: &[&str]) -> (String, i32) {
         said(&self.asking(args).output().expect("the program starts"))
     }
 
-    /// The same for who has something else to do meanwhile. [`Self::ask`] holds up its whole task, and with it whatever is joined to it:
-    /// clients that should be busy beside a command would wait for its end.
+    /// Non-blocking variant of [`Self::cli`], which would stall any client futures joined in the same task.
     pub async fn ask_beside(&self, args: &[&str]) -> (String, i32) {
         let mut command = tokio::process::Command::from(self.asking(args));
-        // It ends with whoever waits for it.
         command.stdin(Stdio::null()).kill_on_drop(true);
         said(&command.output().await.expect("the program starts"))
     }
@@ -267,7 +255,7 @@ impl Server {
         command
     }
 
-    /// Waits until `cairn status` says that the data is fully redundant; how long that took.
+    /// Polls `cairn status` until it reports full redundancy. Returns the elapsed time.
     pub fn wait_until_redundant(&self, patience: Duration) -> Duration {
         let began = Instant::now();
         loop {
@@ -286,7 +274,7 @@ impl Drop for Server {
     fn drop(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
             self.signal(Signal::KILL);
-            // The child is dead or about to be; nothing is left to do about a failed wait in a test that is over.
+            // The test is over, so a failed wait can be ignored.
             drop(self.child.wait());
         }
     }

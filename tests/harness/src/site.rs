@@ -1,11 +1,11 @@
-//! Machines as the documentation speaks of them: `one`, `two` and so on, with addresses from 10.0.0.1 and disks below `/srv`. Here each
-//! is a directory, and its address one of the loopback's, so that commands run as they are printed.
+//! Emulates the machines that the documentation uses (`one`, `two`, ...), so that its commands run as printed. Each
+//! machine is a directory and a loopback address.
 //!
 //! ```text
-//! 10.0.0.2        127.x.y.2, x and y being this site's own
-//! /srv, /etc ...  HOME/two/srv, HOME/two/etc, and /var/lib
-//! systemctl       starts and ends `cairn node` of that machine
-//! mount DEVICE /srv/disk-1    # disk-2 of three        carries that disk there
+//! 10.0.0.2                127.x.y.2, where x and y are unique to the testbed
+//! /srv, /etc, /var/lib    HOME/two/srv and so on
+//! systemctl               starts and stops the machine's `cairn node`
+//! mount DEVICE /srv/disk-1    # disk-2 of three        moves that disk to this machine
 //! ```
 
 use std::collections::BTreeMap;
@@ -18,20 +18,20 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// How long a node may take until it serves, and until it has ended. Two cores are shared.
+/// Generous, because the test machine may be heavily loaded.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The network that the documentation uses.
 const DOCUMENTED: &str = "10.0.0.";
 
-/// What a node waits for on these machines: a test watches. For how long it may be away, a site says itself.
+/// Settings that are shortened for tests.
 const PATIENCE_OF_NODES: [(&str, u32); 3] =
     [("session_seconds", 5), ("reencode_degraded_seconds", 5), ("reencode_all_seconds", 5)];
 
-/// How long a node may be away before its drives are given up, unless a test wants to look at it meanwhile.
+/// The default time until the drives of an unreachable node are declared lost.
 const GRACE_SECONDS: u32 = 5;
 
-/// Some machines. Every node that runs on them is ended, by its pid, when this is dropped.
+/// A set of machines. Dropping it kills all of their nodes.
 #[derive(Debug)]
 pub struct Site {
     program: PathBuf,
@@ -42,7 +42,6 @@ pub struct Site {
 }
 
 impl Site {
-    /// Machines below a directory.
     pub fn new(program: &str, home: &Path) -> Self {
         static SITES: AtomicU8 = AtomicU8::new(1);
         let own = 1 + std::process::id() % 250;
@@ -56,24 +55,24 @@ impl Site {
         }
     }
 
-    /// The same with more time for nodes that are away.
+    /// Overrides the grace period for unreachable nodes.
     #[must_use]
     pub fn with_grace(mut self, seconds: u32) -> Self {
         self.grace_seconds = seconds;
         self
     }
 
-    /// A path of a machine, as it is here.
+    /// Maps a path on a machine to the real path.
     pub fn path(&self, machine: &str, path: &str) -> PathBuf {
         self.home.join(machine).join(path.trim_start_matches('/'))
     }
 
-    /// An address as it is here.
+    /// Maps a documented address to the real one.
     pub fn address(&self, documented: &str) -> String {
         documented.replace(DOCUMENTED, &self.network)
     }
 
-    /// What is printed on a machine, as the documentation would have it.
+    /// Maps real addresses and paths in output back to the documented ones.
     fn documented(&self, text: &str) -> String {
         let mut text = text.replace(&self.network, DOCUMENTED);
         for machine in std::fs::read_dir(&self.home).expect("the machines' directory is there") {
@@ -83,7 +82,7 @@ impl Site {
         text
     }
 
-    /// Runs a command on a machine: what it printed, errors among it, and its exit code.
+    /// Runs a shell command on a machine. Returns stdout and stderr combined, and the exit code.
     pub fn run(&mut self, machine: &str, command: &str) -> (String, i32) {
         let home = self.home.join(machine);
         std::fs::create_dir_all(home.join("srv")).expect("a machine's directory can be made");
@@ -99,7 +98,7 @@ impl Site {
         let places = ["/srv/", "/etc/", "/var/lib/"];
         let line = places.into_iter().fold(command.to_owned(), |line, place| line.replace(place, &here(place)));
         let line = self.address(&line);
-        let programs = self.program.parent().expect("a program lies in a directory");
+        let programs = self.program.parent().expect("the program has a parent directory");
         let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
         let mut shell = Command::new("sh");
         shell.arg("-c").arg(format!("exec 2>&1; {line}")).env("PATH", path).env("CAIRN_DIR", here("/etc/cairn"));
@@ -108,7 +107,7 @@ impl Site {
         (self.documented(&String::from_utf8_lossy(&output.stdout)), output.status.code().unwrap_or(-1))
     }
 
-    /// The same for what must go well.
+    /// Runs a command that must succeed.
     pub fn must(&mut self, machine: &str, command: &str) -> String {
         let (text, code) = self.run(machine, command);
         assert_eq!(code, 0, "{machine}$ {command}\n{text}");
@@ -126,7 +125,7 @@ impl Site {
         }
     }
 
-    /// Runs a command that must be refused: in one line, with these words.
+    /// Runs a command that must fail with a one-line error containing all of `words`.
     pub fn refused(&mut self, machine: &str, command: &str, words: &[&str]) {
         let (said, code) = self.run(machine, command);
         assert!(code == 1 && said.trim_end().lines().count() == 1, "{machine}$ {command}\n{said}");
@@ -135,8 +134,8 @@ impl Site {
         }
     }
 
-    /// Makes a cluster of these machines, the first of which is `one`, and starts their nodes. `said` is what `cairn init` and `cairn join`
-    /// are told of each, disks first, `more` what `cairn node` is. The answer is the token to join with.
+    /// Forms and starts a cluster, and returns its join token. The first machine must be `one`. `init_args` go to
+    /// `cairn init` and `cairn join`, drives first; `more` goes to `cairn node`.
     pub fn form(&mut self, machines: &[&str], said: &str, more: &[&str]) -> String {
         let mut token = String::new();
         for (machine, number) in machines.iter().zip(1..) {
@@ -149,10 +148,10 @@ impl Site {
             self.start_with(machine, more);
             token = self.must("one", "cairn node token").trim().to_owned();
         }
-        // Votes are given one by one, and two voters survive no loss.
+        // Voters are promoted one at a time, and two voters tolerate no failure.
         let began = Instant::now();
         while machines.len() >= 3 && self.voters() < Some(3) {
-            assert!(began.elapsed() < PATIENCE, "three do not vote");
+            assert!(began.elapsed() < PATIENCE, "the cluster did not reach three voters");
             std::thread::sleep(Duration::from_millis(100));
         }
         token
@@ -165,7 +164,7 @@ impl Site {
 
     fn service(&mut self, machine: &str, arguments: &str) {
         let verb = arguments.split(' ').find(|word| !word.starts_with('-'));
-        match verb.expect("systemctl is told what to do") {
+        match verb.expect("systemctl needs a verb") {
             "enable" | "start" => self.start(machine),
             "disable" | "stop" => self.stop(machine),
             "kill" => self.kill(machine),
@@ -173,27 +172,27 @@ impl Site {
                 self.stop(machine);
                 self.start(machine);
             }
-            other => panic!("systemctl {other} is not known here"),
+            other => panic!("systemctl {other} is not emulated"),
         }
     }
 
     fn carry(&self, machine: &str, arguments: &str) {
-        let (place, disk) = arguments.split_once('#').expect("it is said which disk it is");
-        let place = place.split_whitespace().nth(1).expect("a device is mounted somewhere");
-        let (disk, owner) = disk.trim().split_once(" of ").expect("a disk comes from a machine");
+        let (place, disk) = arguments.split_once('#').expect("a comment names the disk");
+        let place = place.split_whitespace().nth(1).expect("mount needs a mount point");
+        let (disk, owner) = disk.trim().split_once(" of ").expect("the comment has the form DISK of MACHINE");
         let from = self.path(owner, &format!("/srv/{disk}"));
         std::fs::rename(from, self.path(machine, place)).expect("the disk is there, and its new place is free");
     }
 
     fn spawn(&self, machine: &str, more: &[&str], errors: Stdio) -> Child {
         let config = self.path(machine, "/etc/cairn/node.toml");
-        let text = std::fs::read_to_string(&config).expect("a node has a file");
+        let text = std::fs::read_to_string(&config).expect("node.toml exists");
         let line = |line: &str| {
             let grace = [("grace_seconds", self.grace_seconds)];
             let hasty = PATIENCE_OF_NODES.iter().chain(&grace).find(|(name, _)| line.starts_with(name));
             hasty.map_or_else(|| line.to_owned(), |(name, seconds)| format!("{name} = {seconds}"))
         };
-        std::fs::write(&config, text.lines().map(|text| line(text) + "\n").collect::<String>()).expect("and keeps it");
+        std::fs::write(&config, text.lines().map(|text| line(text) + "\n").collect::<String>()).expect("node.toml is writable");
         let mut command = Command::new(&self.program);
         command
             .arg("node")
@@ -212,12 +211,11 @@ impl Site {
         self.start_with(machine, &[]);
     }
 
-    /// The same with more arguments.
     pub fn start_with(&mut self, machine: &str, more: &[&str]) {
         let mut child = self.spawn(machine, more, Stdio::inherit());
         let lines = BufReader::new(child.stdout.take().expect("its output is piped")).lines();
         let (sender, said) = mpsc::channel();
-        // Read to its end, so that the node never waits for a full pipe; only the first line is waited for.
+        // Drain the pipe so that the node never blocks on it.
         std::thread::spawn(move || lines.map_while(Result::ok).for_each(|line| drop(sender.send(line))));
         let first = said.recv_timeout(PATIENCE);
         if first.is_err() {
@@ -238,61 +236,59 @@ impl Site {
         assert!(self.running.insert(machine.to_owned(), child).is_none(), "{machine} runs already");
     }
 
-    /// Starts the node of a machine, expecting that it ends by itself: what it said.
+    /// Runs a node that is expected to exit with an error. Returns its stderr.
     pub fn start_refused(&mut self, machine: &str) -> String {
         self.start_refused_with(machine, &[])
     }
 
-    /// The same with more arguments.
     pub fn start_refused_with(&mut self, machine: &str, more: &[&str]) -> String {
         let output = self.spawn(machine, more, Stdio::piped()).wait_with_output().expect("a child can be waited for");
-        assert!(!output.status.success(), "it ended well");
+        assert!(!output.status.success(), "the node exited successfully");
         self.documented(&String::from_utf8_lossy(&output.stderr))
     }
 
-    /// Sends a signal to the node of a machine.
     pub fn signal(&self, machine: &str, signal: Signal) {
         let pid = self.running[machine].id();
-        let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("a process has a number");
-        kill_process(pid, signal).expect("a child that was not waited for keeps its number");
+        let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("a valid pid");
+        kill_process(pid, signal).expect("an unreaped child keeps its pid");
     }
 
-    /// Asks the node of a machine to end, and waits until it has.
+    /// Sends SIGTERM and waits for the node to exit.
     pub fn stop(&mut self, machine: &str) {
         self.signal(machine, Signal::TERM);
-        let (mut child, asked) = (self.running.remove(machine).expect("it runs"), Instant::now());
+        let (mut child, asked) = (self.running.remove(machine).expect("the node is running"), Instant::now());
         while child.try_wait().expect("a child can be waited for").is_none() {
-            assert!(asked.elapsed() < PATIENCE, "{machine} does not end");
+            assert!(asked.elapsed() < PATIENCE, "{machine} did not exit");
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 
-    /// Waits until the node of a machine has ended by itself.
+    /// Waits for the node to exit on its own.
     pub fn wait_until_ended(&mut self, machine: &str) -> ExitStatus {
-        let (mut child, asked) = (self.running.remove(machine).expect("it runs"), Instant::now());
+        let (mut child, asked) = (self.running.remove(machine).expect("the node is running"), Instant::now());
         loop {
             if let Some(status) = child.try_wait().expect("a child can be waited for") {
                 return status;
             }
             if asked.elapsed() > PATIENCE {
                 self.running.insert(machine.to_owned(), child);
-                panic!("{machine} does not end by itself");
+                panic!("{machine} did not exit on its own");
             }
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 
-    /// Power goes, for one machine.
+    /// Sends SIGKILL and waits for the node to exit.
     pub fn kill(&mut self, machine: &str) {
         self.signal(machine, Signal::KILL);
-        self.running.remove(machine).expect("it runs").wait().expect("a killed child ends");
+        self.running.remove(machine).expect("the node is running").wait().expect("a killed child ends");
     }
 }
 
 impl Drop for Site {
     fn drop(&mut self) {
         for child in self.running.values_mut() {
-            // Paused ones end as well.
+            // SIGKILL also ends paused processes.
             drop(child.kill());
             drop(child.wait());
         }

@@ -1,4 +1,4 @@
-//! Accidents that a seed would hardly draw, each as a story of its own, with clients at work all the time.
+//! Scripted failure scenarios that random fault injection is unlikely to produce.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -11,17 +11,16 @@ use tokio::time::{Instant, sleep};
 use super::machine::{Machine, ip};
 use super::{BUCKET, HEALING, LOOK, SERVING, World, formed, run, run_on};
 
-/// Ten years, in milliseconds.
 const TEN_YEARS_MS: i64 = 10 * 365 * 86_400_000;
 
-/// The calendar of the machine that leads is ten years ahead for a while. Afterwards a machine is gone for good: the data is
-/// coded anew for those that are left, some seconds after they became too few and not ten years later.
+/// The leader's wall clock is briefly ten years ahead. When a machine is lost afterwards, re-encoding for the remaining
+/// machines must start within seconds, not ten years later.
 pub fn a_leader_ten_years_ahead() {
     let story = async |world: &World| {
         let ahead = async {
             keep_some(world).await;
             let leader = leader(world).await;
-            world.note(&format!("the calendar of machine {} is ten years ahead", leader.number));
+            world.note(&format!("the wall clock of machine {} is ten years ahead", leader.number));
             leader.clock.jump(TEN_YEARS_MS);
             sleep(Duration::from_secs(5)).await;
             leader.clock.jump(-TEN_YEARS_MS);
@@ -29,8 +28,8 @@ pub fn a_leader_ten_years_ahead() {
             world.note(&format!("machine {} is gone", gone.number));
             gone.cut();
             let began = Instant::now();
-            world.within(HEALING, "the data is coded anew for the machines that are left", reshaped(world, gone)).await;
-            world.note(&format!("coded anew after {:?}", began.elapsed()));
+            world.within(HEALING, "the data is re-encoded for the remaining machines", reshaped(world, gone)).await;
+            world.note(&format!("re-encoded after {:?}", began.elapsed()));
             gone.start();
         };
         world.at_work(ahead).await;
@@ -38,34 +37,34 @@ pub fn a_leader_ten_years_ahead() {
     tell(6, story);
 }
 
-/// For two minutes nobody hears anybody. The leader sees no renewal and is never told that it leads no more: it must not
-/// take that for the silence of the sessions.
+/// All nodes are isolated for two minutes. The leader sees no session renewals and does not learn that it is deposed.
+/// It must not expire the sessions.
 pub fn two_minutes_without_a_quorum() {
     let story = async |world: &World| {
         let alone = async {
             let before = sessions(world).await;
-            world.note("nobody hears anybody");
+            world.note("all nodes are isolated");
             for one in 0..world.machines.len() {
                 for other in 0..one {
                     world.site.network.part(ip(one), ip(other));
                 }
             }
             sleep(Duration::from_secs(120)).await;
-            world.note("everybody hears everybody");
+            world.note("the network is healed");
             world.site.network.heal();
             world.within(SERVING, "all serve again", world.all_serve()).await;
-            // Longer than a term: what is to end would have ended.
+            // Wait longer than a session term, so that any expiry would have happened.
             sleep(Duration::from_secs(30)).await;
-            assert_eq!(before, sessions(world).await, "each session goes on");
+            assert_eq!(before, sessions(world).await, "all sessions must survive");
         };
         world.at_work(alone).await;
     };
     tell(5, story);
 }
 
-/// Two of six machines are switched off by accident while every disk is four fifths full, and nobody notices for 50 minutes. Their
-/// drives are lost after a quarter of an hour, but only after an hour is anything coded anew for those that are left. So nothing
-/// moves, nobody's disk fills up, and when the two are back there is nothing to be done.
+/// Two of six machines are off for 50 minutes while every disk is 80% full. Their drives are declared lost after 15
+/// minutes, but re-encoding starts only after an hour. No data may move, no disk may fill up, and no repair is needed
+/// when they return.
 pub fn two_of_six_are_off_for_fifty_minutes() {
     let story = async |world: &World| {
         world.machines.iter().for_each(|machine| machine.start());
@@ -76,7 +75,7 @@ pub fn two_of_six_are_off_for_fifty_minutes() {
             assert_eq!(s3.send("PUT", &format!("/{BUCKET}/kept-{number}"), "", body.clone()).await.0, 200);
         }
         let index = async || world.machines[0].runs().await.metadata.status().applied_index.0;
-        world.within(HEALING, "all is whole at first", world.all_whole(index().await, &RefCell::default())).await;
+        world.within(HEALING, "initial full redundancy", world.all_whole(index().await, &RefCell::default())).await;
         for machine in &world.machines {
             machine.plan(FaultPlan { capacity_bytes: machine.used_bytes() / 4 * 5, ..FaultPlan::default() });
         }
@@ -88,7 +87,7 @@ pub fn two_of_six_are_off_for_fifty_minutes() {
 
         let moved = |status: &serde_json::Value| {
             let repair = &status["repair"];
-            ["bytes_rebuilt", "stripes_recoded", "failures"].map(|name| repair[name].as_u64().unwrap())
+            ["bytes_rebuilt", "stripes_reencoded", "failures"].map(|name| repair[name].as_u64().unwrap())
         };
         let status = world.status(&left[0].runs().await).await.unwrap();
         let lost = status["drives"].as_array().unwrap().iter().filter(|drive| drive["state"] == "lost");
@@ -104,9 +103,9 @@ pub fn two_of_six_are_off_for_fifty_minutes() {
         off.iter().for_each(|machine| machine.start());
         let began = Instant::now();
         world.within(SERVING, "all serve again", world.all_serve()).await;
-        world.within(HEALING, "all is whole again", world.all_whole(index().await, &RefCell::default())).await;
-        world.note(&format!("whole again after {:?}", began.elapsed()));
-        assert_eq!(moved(&world.status(&left[0].runs().await).await.unwrap()), [0; 3], "nothing was away");
+        world.within(HEALING, "full redundancy is restored", world.all_whole(index().await, &RefCell::default())).await;
+        world.note(&format!("fully redundant after {:?}", began.elapsed()));
+        assert_eq!(moved(&world.status(&left[0].runs().await).await.unwrap()), [0; 3], "no data needed repair");
         for number in 0..24 {
             assert_eq!(
                 s3.send("GET", &format!("/{BUCKET}/kept-{number}"), "", Bytes::new()).await,
@@ -117,22 +116,20 @@ pub fn two_of_six_are_off_for_fifty_minutes() {
     run_on(6, (6, true), Some(formed(6)), story);
 }
 
-/// Tells a story on a formed cluster.
 fn tell(machines: usize, story: impl AsyncFnOnce(&World)) {
     run(machines as u64, machines, Some(formed(machines)), story);
 }
 
-/// Writes objects that nobody overwrites: their stripes do not die by themselves.
+/// Writes objects that the workload never overwrites, so that their stripes stay live.
 async fn keep_some(world: &World) {
     let body = Bytes::from(vec![7; 300_000]);
     let s3 = world.machines[0].runs().await.s3;
     for number in 0..4 {
         let (status, _) = s3.send("PUT", &format!("/{BUCKET}/kept-{number}"), "", body.clone()).await;
-        assert_eq!(status, 200, "nothing is wrong yet");
+        assert_eq!(status, 200, "no fault was injected yet");
     }
 }
 
-/// The machine that leads the log.
 async fn leader(world: &World) -> Rc<Machine> {
     loop {
         for machine in &world.machines {
@@ -145,7 +142,6 @@ async fn leader(world: &World) -> Rc<Machine> {
     }
 }
 
-/// The sessions of all gateways.
 async fn sessions(world: &World) -> Vec<cairn_core::SessionId> {
     let mut sessions = Vec::new();
     for machine in &world.machines {
@@ -154,7 +150,7 @@ async fn sessions(world: &World) -> Vec<cairn_core::SessionId> {
     sessions
 }
 
-/// The node that counts says that the data is fully redundant without one machine.
+/// Waits until the repair leader reports full redundancy without the lost machine.
 async fn reshaped(world: &World, gone: &Machine) {
     let asked = &world.machines[(gone.number + 1) % world.machines.len()];
     let before = asked.runs().await.metadata.status().applied_index.0;
@@ -164,7 +160,7 @@ async fn reshaped(world: &World, gone: &Machine) {
         let lost =
             status["drives"].as_array().is_some_and(|drives| drives.iter().any(|drive| drive["state"] == "lost"));
         if counted && lost && status["fully_redundant"] == true {
-            assert_ne!(status["data"]["stripes_reshaped"], 0, "some were coded for more drives than there are");
+            assert_ne!(status["data"]["stripes_narrow"], 0, "some stripes must have been narrowed");
             return;
         }
         sleep(LOOK).await;

@@ -1,4 +1,4 @@
-//! The clocks of one machine: a calendar that somebody may set, and a stopwatch that runs a little fast or slow.
+//! The clocks of one machine: a wall clock that can jump, and a monotonic clock that drifts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -7,26 +7,23 @@ use std::time::Duration;
 use cairn_core::{Clock, Elapsed, WallTime};
 use tokio::time::Instant;
 
-/// When the story begins, by a calendar that is right.
+/// The true wall-clock time at the start of a simulation.
 const BEGIN_MS: i64 = 1_700_000_000_000;
 
-/// Both clocks. They follow tokio's, which a simulation pauses.
+/// Both clocks follow tokio's paused clock.
 #[derive(Debug)]
 pub struct MachineClock {
     start: Instant,
-    /// How far the calendar is off.
     off_ms: AtomicI64,
-    /// How far the stopwatch is off, in millionths.
+    /// In parts per million.
     drift: i64,
 }
 
 impl MachineClock {
-    /// Clocks that are off by so much.
     pub fn new(off_ms: i64, drift: i64) -> Arc<Self> {
         Arc::new(Self { start: Instant::now(), off_ms: AtomicI64::new(off_ms), drift })
     }
 
-    /// Somebody sets the calendar.
     pub fn jump(&self, by_ms: i64) {
         self.off_ms.fetch_add(by_ms, Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! More disks in one machine, each below a directory of its own. One may die for good, and others are put in.
+//! Additional disks of a machine, each with its own mount point. They can be added and can fail permanently.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ struct Disk {
     is_dead: bool,
 }
 
-/// The disks beside a machine's first one. Cheap to clone: clones are the same disks.
+/// Clones share the same disks.
 #[derive(Debug, Clone, Default)]
 pub struct Disks(Arc<Mutex<BTreeMap<PathBuf, Disk>>>);
 
@@ -22,7 +22,7 @@ impl Disks {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Puts an empty disk in, mounted at a directory.
+    /// Mounts an empty disk.
     pub fn put_in(&self, at: &Path, seed: u64) {
         let files = FaultyFiles::new(seed, FaultPlan::default());
         files.create_dir_all(at).unwrap();
@@ -31,27 +31,27 @@ impl Disks {
         assert!(before.is_none(), "{} is taken", at.display());
     }
 
-    /// Nothing answers below this directory from now on, whatever becomes of the machine.
+    /// Fails the disk permanently, including across reboots.
     pub fn die(&self, at: &Path) {
         let mut disks = self.lock();
         let disk = disks.get_mut(at).expect("a disk is there");
         disk.is_dead = true;
         disk.files.power_off_after(0);
-        // The power goes in the midst of a change, which this one is.
+        // The power cut takes effect on the next mutation, so trigger one.
         disk.files.sync_dir(at).unwrap_err();
     }
 
-    /// The disk that a path lies on, where it is none on the first one.
+    /// The disk that contains `path`, or `None` for the machine's first disk.
     pub fn of(&self, path: &Path) -> Option<FaultyFiles> {
         self.lock().iter().find(|(at, _)| path.starts_with(at)).map(|(_, disk)| disk.files.clone())
     }
 
-    /// Cuts the power of those that have any.
+    /// Cuts power to all working disks.
     pub fn cut(&self) {
         self.lock().values().filter(|disk| !disk.is_dead).for_each(|disk| disk.files.power_off_after(0));
     }
 
-    /// Cuts the power and switches it on again.
+    /// Power-cycles all working disks.
     pub fn crash(&self) {
         self.lock().values().filter(|disk| !disk.is_dead).for_each(|disk| disk.files.crash());
     }

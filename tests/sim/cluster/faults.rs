@@ -1,4 +1,4 @@
-//! What goes wrong: a mix that each seed draws, and one fault after the other from it.
+//! Random fault selection. Each seed chooses a mix of fault kinds and draws its faults from it.
 
 use std::time::Duration;
 
@@ -8,28 +8,26 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-/// One kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Messages are late, streams break, bits flip.
+    /// Delays, broken connections and bit flips.
     Weather,
-    /// The machines fall into two parts, or some hear each other one way only.
+    /// A two-way or one-way network partition.
     Partition,
-    /// A machine loses its power, at once or in the midst of a write.
+    /// One machine loses power, immediately or during a write.
     PowerCut,
-    /// All machines do.
+    /// All machines lose power.
     Blackout,
-    /// A node is ended and started again, as an administrator does.
+    /// A graceful restart.
     Restart,
-    /// Reads, writes and syncs of a disk fail.
+    /// Reads, writes and syncs fail at random.
     DiskErrors,
-    /// A disk is full.
     FullDisk,
-    /// Somebody sets a calendar.
+    /// A step of the wall clock.
     ClockJump,
-    /// A disk is gone; its machine comes back with an empty one.
+    /// A machine restarts with an empty disk.
     LostDisk,
-    /// An operator has a drive take nothing new for a while.
+    /// An operator drains a drive temporarily.
     Draining,
 }
 
@@ -46,19 +44,18 @@ const KINDS: [Kind; 10] = [
     Kind::Draining,
 ];
 
-/// What one seed has to go through.
 #[derive(Debug, Clone)]
 pub struct Mix {
-    /// The kinds of faults.
     pub kinds: Vec<Kind>,
-    /// How many of them.
+    /// The number of faults to inject.
     pub faults: usize,
-    /// The longest time between two.
+    /// The longest pause between faults.
     pub pause: Duration,
 }
 
 impl Mix {
-    /// Some of all kinds: a world in which everything happens all the time tests little of each.
+    /// Chooses a subset of the kinds (swarm testing). Enabling all of them in every run would exercise each one only
+    /// shallowly.
     pub fn draw(chance: &mut StdRng) -> Self {
         let count = chance.random_range(2..6);
         let kinds: Vec<Kind> = KINDS.sample(chance, count).copied().collect();
@@ -66,14 +63,12 @@ impl Mix {
         Self { kinds, faults: chance.random_range(5..14), pause: Duration::from_millis(pause) }
     }
 
-    /// The next fault.
     pub fn next(&self, chance: &mut StdRng) -> (Duration, Kind) {
         let pause = self.pause.mul_f64(chance.random());
         (pause, *self.kinds.choose(chance).unwrap())
     }
 }
 
-/// What the network does from now on.
 pub fn weather(chance: &mut StdRng) -> Faults {
     let late = *[0, 2, 30, 150].choose(chance).unwrap();
     Faults {
@@ -84,7 +79,6 @@ pub fn weather(chance: &mut StdRng) -> Faults {
     }
 }
 
-/// What a disk does from now on.
 pub fn disk_errors(chance: &mut StdRng) -> FaultPlan {
     let mut some = |most: f64| if chance.random_ratio(1, 2) { chance.random::<f64>() * most } else { 0.0 };
     FaultPlan { read_error: some(0.05), write_error: some(0.02), sync_error: some(0.02), ..FaultPlan::default() }

@@ -1,4 +1,4 @@
-//! One machine: its disk, its clocks, and the node that is started on it again and again.
+//! One simulated machine: its disks, its clocks, and the loop that runs and restarts its node.
 
 use std::cell::{Cell, RefCell};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -37,58 +37,48 @@ use super::power::{Power, PoweredFiles, PoweredNetwork};
 use super::trace::Trace;
 use crate::client::Client;
 
-/// How long a machine that ended by itself takes to come back.
+/// Delay before a failed node restarts.
 const REBOOT: Duration = Duration::from_secs(1);
 
-/// How long what still runs on a machine without power may take to notice.
+/// Time allowed for the tasks of a powered-off node to exit.
 const LAST_BREATH: Duration = Duration::from_secs(60);
 
-/// After so long a silent node is dead.
+/// An unreachable node is declared dead after this long.
 const GRACE: Duration = Duration::from_secs(6);
 
-/// And after so long in earnest.
+/// The production value of [`GRACE`].
 const GRACE_IN_EARNEST: Duration = Duration::from_secs(15 * 60);
 
-/// Where the first drive of each machine is; few have others.
+/// The mount point of each machine's first drive.
 const DRIVE: &str = "/drive";
 
-/// What all machines have in common.
+/// State shared by all machines.
 #[derive(Debug)]
 pub struct Site {
-    /// What decides everything.
     pub seed: u64,
-    /// How many machines there are.
     pub machines: usize,
-    /// Whether all waits are those of a cluster that nobody watches, and not seconds.
+    /// Use production timeouts instead of shortened ones.
     pub in_earnest: bool,
-    /// What connects them.
     pub network: SimulatedNetwork,
-    /// What happened.
     pub trace: Trace,
 }
 
-/// A node that runs.
+/// Handles to a running node.
 #[derive(Debug, Clone)]
 pub struct Running {
-    /// Its gateway.
     pub s3: Client,
-    /// The log, as an operator's tool speaks to it.
+    /// A metadata client, as admin operations use it.
     pub log: cairn_metadata::Client,
-    /// Its part in the log.
     pub metadata: MetadataNode,
-    /// Its power.
     pub power: Power,
 }
 
-/// The machine.
 pub struct Machine {
-    /// Which.
     pub number: usize,
-    /// Its clocks.
     pub clock: Arc<MachineClock>,
-    /// Its disks beside the first one.
+    /// Disks other than the first.
     pub disks: Disks,
-    /// The directories of its drives, as its node's file has them.
+    /// The drive directories in the node's configuration.
     drives: RefCell<Vec<PathBuf>>,
     site: Rc<Site>,
     disk: RefCell<FaultyFiles>,
@@ -100,14 +90,12 @@ pub struct Machine {
     running: follow::Sender<Option<Running>>,
 }
 
-/// How a life ended.
 enum End {
     PowerCut,
     Failed(String),
     Stopped,
 }
 
-/// Where a machine is.
 pub fn ip(number: usize) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(10, 0, 0, u8::try_from(number + 1).unwrap()))
 }
@@ -116,14 +104,14 @@ fn address(number: usize) -> SocketAddr {
     SocketAddr::new(ip(number), 7000)
 }
 
-/// A seed of its own for each thing that has a number.
+/// Derives an independent seed for one component.
 fn own_seed(seed: u64, kind: &str, numbers: [u64; 2]) -> u64 {
     let digest = Sha256::digest(format!("{kind} {seed} {numbers:?}"));
     u64::from_be_bytes(digest[..8].try_into().expect("eight bytes"))
 }
 
 impl Machine {
-    /// A machine that is switched off. Its disk holds what another one had, or nothing.
+    /// Creates a powered-off machine whose disk is empty or restored from a snapshot.
     pub fn new(number: usize, site: Rc<Site>, clock: Arc<MachineClock>, holds: Option<Snapshot>) -> Self {
         let (has_formed, off) = (holds.is_some(), Power::default());
         off.cut();
@@ -145,39 +133,35 @@ impl Machine {
         }
     }
 
-    /// The node on it, if it runs.
     pub fn running(&self) -> Option<Running> {
         self.running.borrow().clone()
     }
 
-    /// Waits until the node on it runs.
     pub async fn runs(&self) -> Running {
         let mut running = self.running.subscribe();
-        let running = running.wait_for(Option::is_some).await.expect("the machine is there").clone();
-        running.expect("it was waited for")
+        let running = running.wait_for(Option::is_some).await.expect("the machine owns the sender").clone();
+        running.expect("the wait checked for Some")
     }
 
-    /// The disk that is in it now.
     pub fn disk(&self) -> FaultyFiles {
         self.disk.borrow().clone()
     }
 
-    /// Whether somebody wants it to run.
+    /// Whether the machine is switched on. Its node may not be running yet.
     pub fn is_wanted(&self) -> bool {
         *self.wanted.borrow()
     }
 
-    /// Switches it on.
     pub fn start(&self) {
         self.wanted.replace(true);
     }
 
-    /// Asks the node to end, and switches the machine off.
+    /// Shuts the node down gracefully.
     pub fn stop(&self) {
         self.wanted.replace(false);
     }
 
-    /// Cuts its power, now and in the midst of whatever is written next.
+    /// Cuts power immediately. A write in progress may be torn.
     pub fn cut(&self) {
         self.wanted.replace(false);
         if !self.power.borrow().is_gone() {
@@ -188,7 +172,7 @@ impl Machine {
         }
     }
 
-    /// Cuts its power in the midst of a write or a sync, after so many others.
+    /// Cuts power during a write or sync, after `operations` others have completed.
     pub fn cut_after(&self, operations: u64) {
         let left = AtomicU64::new(operations);
         let (disk, power, network, at) =
@@ -209,7 +193,7 @@ impl Machine {
         });
     }
 
-    /// Puts an empty disk into a machine that is off.
+    /// Replaces the first disk with an empty one. The machine must be off.
     pub fn replace_disk(&self) {
         assert!(!self.is_wanted(), "the machine is off");
         self.disk().stop_faults();
@@ -221,25 +205,25 @@ impl Machine {
         own_seed(self.site.seed, "disk", [self.number as u64, number])
     }
 
-    /// Puts an empty disk in, beside the others; where it is mounted.
+    /// Adds an empty disk and returns its mount point.
     pub fn put_in(&self) -> PathBuf {
         let at = PathBuf::from(format!("/disk-{}", self.disks_made.get()));
         self.disks.put_in(&at, self.disk_seed());
         at
     }
 
-    /// Names a drive in the node's file, in the place of another one or behind all.
+    /// Adds a drive to the node's configuration, replacing `old` if given.
     pub fn name_drives(&self, old: Option<&Path>, fresh: &Path) {
         let mut drives = self.drives.borrow_mut();
         drives.retain(|drive| Some(&**drive) != old);
         drives.push(fresh.to_owned());
     }
 
-    /// The life of the machine: it runs while it is wanted, and comes back when it fails.
+    /// Runs the node while the machine is switched on, and restarts it after a failure.
     pub async fn live(&self) {
         let mut wanted = self.wanted.subscribe();
         loop {
-            wanted.wait_for(|wanted| *wanted).await.expect("the machine is there");
+            wanted.wait_for(|wanted| *wanted).await.expect("the machine owns the sender");
             let power = Power::default();
             self.power.replace(power.clone());
             let life = self.lives.replace(self.lives.get() + 1);
@@ -289,7 +273,7 @@ impl Machine {
             biased;
             () = power.gone() => End::PowerCut,
             failure = assembly.failed() => End::Failed(failure.to_string()),
-            // Its seat was given to another while nobody heard it.
+            // The node was removed as a voter while it was unreachable.
             dismissed = assembly.dismissed() => End::Failed(dismissed.to_string()),
             () = self.unwanted() => End::Stopped,
         };
@@ -318,10 +302,10 @@ impl Machine {
     }
 
     async fn unwanted(&self) {
-        self.wanted.subscribe().wait_for(|wanted| !*wanted).await.expect("the machine is there");
+        self.wanted.subscribe().wait_for(|wanted| !*wanted).await.expect("the machine owns the sender");
     }
 
-    /// What runs on a machine without power is told to end, so that it costs nothing any more.
+    /// Stops the tasks of a powered-off node in the background, so that they no longer use CPU time.
     fn abandon(&self, assembly: Assembly) {
         tokio::spawn(async move { drop(tokio::time::timeout(LAST_BREATH, Box::pin(assembly.stop())).await) });
     }
@@ -350,7 +334,7 @@ impl Machine {
                 None,
                 SeededEntropy::new(own_seed(self.site.seed, "door", [self.number as u64, 0])),
             ),
-            // Whoever has lost its disk since must not begin again.
+            // A node that has lost its disk must not bootstrap a second cluster.
             form: self.number == 0 && !self.has_formed.get(),
             listen: address(self.number),
             seeds: (0..self.site.machines).map(address).collect(),
@@ -375,12 +359,11 @@ impl Machine {
         }
     }
 
-    /// Changes what its disk does; the size stays.
+    /// Sets the fault plan of the first disk.
     pub fn plan(&self, plan: FaultPlan) {
         self.disk().set_plan(plan);
     }
 
-    /// How many bytes are on its disk.
     pub fn used_bytes(&self) -> u64 {
         use cairn_journal::Files as _;
         let space = self.disk().space(Path::new(DRIVE));
@@ -390,7 +373,7 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        // What happens before an operation knows its disk, and would keep it for ever.
+        // The `before_each` hook holds a reference to its disk, which would leak.
         self.disk().stop_faults();
     }
 }

@@ -1,5 +1,5 @@
-//! The power of a machine. What runs on it is not stopped when it goes: the tasks of a dead process go on in the
-//! simulation until they notice. Nothing that they do reaches a disk or another machine.
+//! Simulated power loss. The tasks of a powered-off node keep running until they notice, so these wrappers prevent them
+//! from reaching the disks or the network.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,22 +17,19 @@ use tokio_util::sync::CancellationToken;
 
 use super::disks::Disks;
 
-/// Power from a start to the next cut.
+/// The power supply for one boot.
 #[derive(Debug, Clone, Default)]
 pub struct Power(CancellationToken);
 
 impl Power {
-    /// It is gone from now on.
     pub fn cut(&self) {
         self.0.cancel();
     }
 
-    /// Waits until it goes.
     pub async fn gone(&self) {
         self.0.cancelled().await;
     }
 
-    /// Whether it went.
     pub fn is_gone(&self) -> bool {
         self.0.is_cancelled()
     }
@@ -42,19 +39,15 @@ impl Power {
     }
 }
 
-/// The disk of a machine while it has power. Files that are open die with the disk's own crash.
+/// A filesystem that fails once power is cut. Open files are invalidated by the disk's own crash simulation.
 #[derive(Debug)]
 pub struct PoweredFiles {
-    /// The first disk.
     pub files: FaultyFiles,
-    /// The others.
     pub disks: Disks,
-    /// The power.
     pub power: Power,
 }
 
 impl PoweredFiles {
-    /// The disk of a path, while there is power.
     fn at(&self, path: &Path) -> io::Result<FaultyFiles> {
         self.power.check()?;
         Ok(self.disks.of(path).unwrap_or_else(|| self.files.clone()))
@@ -95,12 +88,10 @@ impl Files for PoweredFiles {
     }
 }
 
-/// The network of a machine while it has power. Streams that are open break with the network's own crash.
+/// A network endpoint that fails once power is cut. Open streams are broken by the network's own crash simulation.
 #[derive(Debug)]
 pub struct PoweredNetwork {
-    /// The network, as the machine sees it.
     pub network: Arc<dyn Network>,
-    /// The power.
     pub power: Power,
 }
 
@@ -114,7 +105,7 @@ impl Network for PoweredNetwork {
                 stream = connecting => Some(stream?),
             };
             self.power.check()?;
-            Ok(stream.expect("with power there is an answer"))
+            Ok(stream.expect("connect completes unless power is cut"))
         }
         .boxed()
     }

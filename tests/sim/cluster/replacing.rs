@@ -1,5 +1,5 @@
-//! Drives under the logs of a cluster's nodes die, and others take their places, while clients write and machines lose their power:
-//! the rosters of the logs change all the time. From a seed.
+//! Randomized failure and replacement of log drives, under client load and power cuts. This exercises changes to each
+//! log's drive set.
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -15,17 +15,17 @@ use super::{BUCKET, HEALING, LOOK, SERVING, World, formed, run, tell_if_asked};
 
 const MACHINES: usize = 5;
 
-/// How many drives die, one after the other.
+/// The number of consecutive drive failures.
 const DEATHS: usize = 3;
 
-/// Runs the simulation of a seed and returns what happened, line by line.
+/// Runs the simulation for a seed and returns its trace.
 pub fn simulate(seed: u64) -> Vec<String> {
     tell_if_asked();
     run(seed, MACHINES, Some(formed(MACHINES)), async |world| world.at_work(come_and_go(world)).await).0
 }
 
 async fn come_and_go(world: &World) {
-    // One machine has two drives more, another one more.
+    // One machine gets two additional drives, and another gets one.
     let first = world.draw(|chance| chance.random_range(0..MACHINES));
     let (of_three, of_two) = (&world.machines[first], &world.machines[(first + 1) % MACHINES]);
     let mut mortal = Vec::new();
@@ -46,13 +46,13 @@ async fn come_and_go(world: &World) {
             hit.start();
         }
         mortal.push((machine, take_in(world, machine, Some(&old)).await));
-        world.within(SERVING, "the log lies on drives that answer", on_living_drives(machine)).await;
+        world.within(SERVING, "the log uses only healthy drives", on_living_drives(machine)).await;
         let now = machine.runs().await.metadata.status().applied_index.0;
-        world.within(HEALING, "what the dead drive held is rebuilt", world.all_whole(now, &RefCell::default())).await;
+        world.within(HEALING, "the failed drive is rebuilt", world.all_whole(now, &RefCell::default())).await;
     }
 }
 
-/// The log of a machine has left every drive that is dead. Until then another death may be one too many.
+/// Waits until the log has dropped all failed drives. Another failure before that could lose its write quorum.
 async fn on_living_drives(machine: &Machine) {
     loop {
         let log = machine.runs().await.metadata.status().log;
@@ -63,24 +63,25 @@ async fn on_living_drives(machine: &Machine) {
     }
 }
 
-/// An operator gives a machine a fresh drive, in the place of a dead one or beside the others, and asks as often as it takes.
+/// Adds a new drive, replacing `old` if given, and retries until that succeeds.
 async fn take_in(world: &World, machine: &Machine, old: Option<&Path>) -> PathBuf {
     let name = old.and_then(Path::file_name).unwrap_or_default().to_string_lossy().into_owned();
     let taking = async {
         let mut fresh = machine.put_in();
         for number in 0_u64.. {
             let s3 = machine.runs().await.s3;
-            // A drive that nobody writes to is not known to be dead.
+            // A drive failure is detected only by a write.
             let (path, body) = (format!("/{BUCKET}/large-{}", number % 8), vec![7; 300 * KIB as usize]);
             s3.send("PUT", &path, "", Bytes::from(body)).await;
-            let query = cairn::client::query(&[("new", &fresh.to_string_lossy()), ("old", &name)]);
-            let (status, said) = s3.send("POST", cairn_node::admin::DRIVES_PATH, &query, Bytes::new()).await;
+            let request = serde_json::json!({ "path": fresh, "replaces": name }).to_string();
+            let (status, said) = s3.send("POST", "/.cairn/v1/drives", "", request.into()).await;
             if status == 200 {
                 break;
             }
-            // The node ended in the midst of it: the next start registers what was made, and another disk takes the place.
+            // If the node crashed during the request, its next start registers the formatted drive. Use another disk as
+            // the replacement.
             let said = String::from_utf8_lossy(&said);
-            world.note(&format!("{} is not taken in: {status} {said}", fresh.display()));
+            world.note(&format!("cannot add {}: {status} {said}", fresh.display()));
             if said.contains("already") {
                 machine.name_drives(None, &fresh);
                 fresh = machine.put_in();
@@ -89,7 +90,7 @@ async fn take_in(world: &World, machine: &Machine, old: Option<&Path>) -> PathBu
         }
         fresh
     };
-    let fresh = world.within(HEALING, "a fresh drive is taken in", taking).await;
+    let fresh = world.within(HEALING, "a new drive is added", taking).await;
     machine.name_drives(old, &fresh);
     world.note(&format!("{} is a drive of machine {}", fresh.display(), machine.number));
     fresh

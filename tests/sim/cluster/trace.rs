@@ -1,10 +1,10 @@
-//! What happened, with the moment at which it did.
+//! The timestamped event trace of a simulation.
 
 use std::cell::RefCell;
 
 use tokio::time::Instant;
 
-/// The lines of one simulation. They are told at once where somebody replays a seed: it may not come to its end.
+/// When a seed is replayed, lines are also printed immediately, because the run may not finish.
 #[derive(Debug)]
 pub struct Trace {
     begin: Instant,
@@ -13,13 +13,11 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Nothing happened yet.
     pub fn begin() -> Self {
         let aloud = std::env::var_os("CAIRN_SEED").is_some();
         Self { begin: Instant::now(), lines: RefCell::default(), aloud }
     }
 
-    /// Adds a line.
     pub fn note(&self, line: &str) {
         let line = format!("{:9.3} {line}", self.begin.elapsed().as_secs_f64());
         if self.aloud {
@@ -28,7 +26,6 @@ impl Trace {
         self.lines.borrow_mut().push(line);
     }
 
-    /// All lines.
     pub fn take(&self) -> Vec<String> {
         self.lines.take()
     }

@@ -1,4 +1,4 @@
-//! What must hold at every moment, looked at again and again while everything goes wrong.
+//! Safety invariants that are checked continuously during fault injection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -14,28 +14,26 @@ use cairn_state_machine::{Row, RowSource, Table};
 
 use super::machine::Running;
 
-/// What was seen so far.
 #[derive(Debug, Default)]
 pub struct Watch {
-    /// By index: the hash of all effects up to there. Rows are a function of the log.
+    /// The effects hash at each applied index. It must be the same on all replicas.
     effects: BTreeMap<u64, [u8; 32]>,
-    /// By term: who led.
+    /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
-    /// The newest rows that were looked at, and the chunks that they name.
+    /// The latest index checked, and the chunks referenced at that index.
     index: u64,
     chunks: BTreeSet<(DriveId, ChunkName)>,
-    /// How often rows were looked at.
     pub looks: u64,
 }
 
 impl Watch {
-    /// What a node says of itself agrees with what all others said.
+    /// Checks that a node's state hash and leadership agree with those of the other nodes.
     pub fn hear(&mut self, number: usize, running: &Running) {
         let status = running.metadata.status();
         let hash = *self.effects.entry(status.applied_index.0).or_insert(status.effects_hash);
         assert_eq!(
             hash, status.effects_hash,
-            "invariant 3 (one history): at {:?} machine {number} has other rows than others had",
+            "invariant 3 (one history): at {:?} the rows of machine {number} have diverged",
             status.applied_index
         );
         if status.leader == Some(status.voter) {
@@ -44,10 +42,10 @@ impl Watch {
         }
     }
 
-    /// The rows of a node contradict no invariant, and nothing was committed to a drive that took nothing.
+    /// Checks the row invariants, and that new chunks were committed only to active drives.
     pub fn look(&mut self, view: &View) {
         let quarantine = QuarantineRow::get(view, &()).unwrap().unwrap_or_default();
-        assert_eq!(quarantine.rollback_before.0, 0, "a crash or a partition was taken for a rollback");
+        assert_eq!(quarantine.rollback_before.0, 0, "a crash or a partition was mistaken for a rollback");
         let found = cairn_state_machine::check::check(view).unwrap();
         assert!(found.is_empty(), "at {:?}: {found:#?}", view.index());
         let index = view.index().0;

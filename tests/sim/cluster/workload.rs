@@ -1,5 +1,5 @@
-//! Clients of all gateways at once: plain and conditional writes, deletes, reads and listings of a few keys, so that they
-//! meet. Everything goes into a history.
+//! Concurrent clients that send writes, conditional writes, deletes, reads and listings to all gateways. They contend
+//! for a few keys, and record every operation for the linearizability check.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -17,30 +17,26 @@ use tokio::time::{Instant, sleep, timeout};
 use super::machine::{Machine, Running};
 use super::trace::Trace;
 
-/// The bucket that everything goes to.
 pub const BUCKET: &str = "simulated";
 
-/// The keys.
 const KEYS: u64 = 6;
 
-/// How long a client waits. The gateways' own deadlines are shorter.
+/// Longer than the gateways' own deadlines.
 const PATIENCE: Duration = Duration::from_secs(40);
 
-/// How long a client that found nobody looks again.
+/// Delay after choosing a machine that is down.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
-/// What was asked for and what was seen.
 #[derive(Debug, Default)]
 pub struct Workload {
-    /// The history.
     pub history: History,
-    /// Every content that was ever sent, by its ETag.
+    /// Every body ever sent, by ETag.
     contents: RefCell<BTreeMap<String, Bytes>>,
     sent: Cell<u64>,
     answered: Cell<u64>,
 }
 
-/// What came back; nothing where nobody knows.
+/// `None` if the outcome is unknown.
 type Reply = Option<(u16, http::HeaderMap, Bytes)>;
 
 fn key(number: u64) -> String {
@@ -62,12 +58,11 @@ fn etag(head: &http::HeaderMap) -> String {
 }
 
 impl Workload {
-    /// How many requests were answered.
     pub fn answered(&self) -> u64 {
         self.answered.get()
     }
 
-    /// Contents that were never sent before, with their ETag.
+    /// Generates a unique body and its ETag.
     fn content(&self, chance: &mut StdRng) -> (String, Bytes) {
         let number = self.sent.replace(self.sent.get() + 1);
         let length = *[0, 40, 700, 4_096, 9_000, 70_000, 150_000].choose(chance).unwrap();
@@ -78,7 +73,7 @@ impl Workload {
         (etag, body)
     }
 
-    /// One client: asks one machine after the other until the moment comes.
+    /// Runs one client, which sends requests to random machines until the deadline.
     pub async fn customer(
         &self,
         number: u64,
@@ -113,7 +108,7 @@ impl Workload {
                 17..19 => self.write(number, &running, &key, Ask::Delete, Bytes::new()).await,
                 _ => self.list(number, &running).await,
             };
-            trace.note(&format!("client {number} asks machine {}: {key} {told}", machine.number));
+            trace.note(&format!("client {number} to machine {}: {key} {told}", machine.number));
             sleep(Duration::from_millis(chance.random_range(0..300))).await;
         }
     }
@@ -149,7 +144,7 @@ impl Workload {
             None => Answer::Unknown,
             Some((200 | 204, head, _)) => {
                 if let Ask::Put(sent) | Ask::Create(sent) | Ask::Replace { new: sent, .. } = &what {
-                    assert_eq!(etag(&head), *sent, "what was acknowledged is what was sent");
+                    assert_eq!(etag(&head), *sent, "the ETag must match the body");
                 }
                 Answer::Done
             }
@@ -161,7 +156,7 @@ impl Workload {
         format!("{told} -> {}", self.judged(operation, answer))
     }
 
-    /// Reads a key. What comes back is what was once sent, byte for byte.
+    /// Reads a key and checks the body against the one that was written.
     pub async fn get(
         &self,
         client: u64,
@@ -175,7 +170,7 @@ impl Workload {
             Some((200, head, body)) => {
                 let etag = etag(&head);
                 let contents = self.contents.borrow();
-                let sent = contents.get(&etag).unwrap_or_else(|| panic!("{key} has an ETag that nobody sent: {etag}"));
+                let sent = contents.get(&etag).unwrap_or_else(|| panic!("{key} has an ETag that was never written: {etag}"));
                 assert!(*sent == body, "{key}: {} bytes came back that are not those of {etag}", body.len());
                 if let Some(known) = known {
                     known.insert(key.to_owned(), etag.clone());
@@ -188,7 +183,7 @@ impl Workload {
         format!("get -> {}", self.judged(operation, answer))
     }
 
-    /// Lists the bucket: a look at each key.
+    /// Lists the bucket, which is recorded as a read of every key.
     pub async fn list(&self, client: u64, running: &Running) -> String {
         let looks: Vec<_> = (0..KEYS).map(key).map(|key| (self.history.begin(client, &key, Ask::Get), key)).collect();
         let listed = match ask(running, "GET", "", None, Bytes::new()).await {
@@ -206,7 +201,7 @@ impl Workload {
         format!("list -> {:?}", listed.map(|listed| listed.len()))
     }
 
-    /// Reads everything through one machine; whether every read was answered.
+    /// Reads every key through one node. Returns whether all reads got a response.
     pub async fn read_all(&self, client: u64, running: &Running) -> bool {
         let mut all = true;
         for number in 0..KEYS {

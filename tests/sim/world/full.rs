@@ -1,4 +1,4 @@
-//! A disk that really runs out of space: filled by clients, then by another program that takes every block that is freed.
+//! Simulation of a full disk. Clients fill it, and then another program takes every block that is freed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,16 +13,16 @@ use tokio::time::{Instant, sleep};
 
 use super::{BUCKET, Client, SimulatedClock, World};
 
-/// What all six drives have together.
+/// Shared by all six drives.
 const CAPACITY: u64 = 1 << 30;
 
-/// What is left of it for the objects: the headroom that chunks leave, and some 30 MiB.
+/// Initial free space: the headroom that chunks must leave, plus about 30 MiB.
 const FREE_BYTES: u64 = 112 << 20;
 
 /// How long deleted objects may take to free their space, in simulated time.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// More single deletes than the log's share of a reserve has space for, so that its segments must be reused.
+/// More deletes than fit in the log's share of the reserve, which forces segment reuse.
 const DELETES_MIN: usize = 6_000;
 
 /// Long keys make large rows, so that few empty objects fill the metadata.
@@ -107,7 +107,7 @@ impl World {
             let client = client(assembly);
             sleep(TIMEOUT).await;
             assert!(world.heals(assembly).await);
-            assert!(assembly.metadata().status().log.failed.is_empty(), "a full drive has not failed");
+            assert!(assembly.metadata().status().log.failed.is_empty(), "a full drive must not be marked as failed");
             // The other program returns only what the deletes have freed.
             world.files.set_plan(plan(CAPACITY, false));
             sleep(Duration::from_secs(1)).await;

@@ -75,13 +75,18 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TrustError>
     if found.is_empty() { Err(TrustError::new(path, "the file contains no certificate")) } else { Ok(found) }
 }
 
+#[expect(deprecated, reason = "the only alternative, aws-lc, would add a second cryptography library")]
+fn provider() -> CryptoProvider {
+    ring::default_provider()
+}
+
 fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(provider()));
     builder.with_safe_default_protocol_versions().expect("ring supports TLS 1.2 and 1.3")
 }
 
 fn pinned(certificate: Option<CertificateDer<'static>>) -> ClientConfig {
-    let verifier = Arc::new(PinnedVerifier { certificate, provider: ring::default_provider() });
+    let verifier = Arc::new(PinnedVerifier { certificate, provider: provider() });
     builder().dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()
 }
 

@@ -1,32 +1,31 @@
-//! The search for an order of one key's operations: that of Wing and Gong, which tries whatever may come next and goes back
-//! where nothing can, and remembers where it has been.
+//! The Wing and Gong linearizability search for one key: backtracking with memoized states.
 //!
-//! Three things keep it short. None of them loses an order, because each turns any order into one that is tried:
+//! Three reductions keep it short. Each is complete, because it transforms any linearization into one that is tried:
 //!
-//! - What changes nothing (a get, a condition that did not hold) is placed as soon as it fits. Whatever comes between this
-//!   moment and a later one is the same without it.
-//! - What was never answered is placed only right before an operation that it explains. Elsewhere it could be moved behind
-//!   the next operation, since nothing ends the time in which it may happen, or left out.
-//! - Of several such operations that do the same only the first is tried.
+//! - A read-only operation (a get or a failed condition) is placed as soon as it is legal. It does not affect later
+//!   operations.
+//! - An operation with an unknown outcome is placed only directly before an operation that needs it. Elsewhere it could
+//!   be postponed, since it has no response time, or omitted.
+//! - Of several such operations with the same effect, only the first is tried.
 
 use std::collections::HashSet;
 
-/// The value of a key without content.
+/// The value of an absent key.
 pub(super) const NOTHING: u32 = 0;
 
-/// What an operation did, as far as its answer says.
+/// The effect of an operation, according to its response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Outcome {
-    /// This value was there.
+    /// Observed this value.
     Sees(u32),
-    /// Another value than this was there.
+    /// Observed a value other than this one.
     Misses(u32),
-    /// There is another value, if this one was there.
+    /// Writes `value`, provided the current value matches `needs`.
     Sets { needs: Option<u32>, value: u32 },
 }
 
 impl Outcome {
-    /// The value after it; none where it cannot have been like this.
+    /// The resulting value, or `None` if the operation is illegal in this state.
     pub(super) fn apply(self, value: u32) -> Option<u32> {
         match self {
             Self::Sees(seen) => (seen == value).then_some(value),
@@ -40,29 +39,29 @@ impl Outcome {
     }
 }
 
-/// One operation. Moments are numbers that no two calls or answers share.
+/// One operation. All invocation and response times are distinct.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Step {
     pub called: u64,
-    /// None where nobody knows whether it happened.
+    /// `None` if the outcome is unknown.
     pub answered: Option<u64>,
     pub outcome: Outcome,
 }
 
-/// The search found no order.
+/// No linearization was found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Stuck {
-    /// It was not finished.
+    /// The state limit was reached.
     pub undecided: bool,
-    /// The longest order that was found, as numbers of steps.
+    /// The longest legal prefix, as step indexes.
     pub order: Vec<usize>,
-    /// The value at its end.
+    /// The value after that prefix.
     pub value: u32,
-    /// What would have had to come next.
+    /// The steps of which one would have to come next.
     pub next: Vec<usize>,
 }
 
-/// Which steps were placed.
+/// A bit set of the steps in a prefix.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Placed(Box<[u64]>);
 
@@ -80,18 +79,18 @@ impl Placed {
     }
 }
 
-/// A beginning of an order.
+/// A prefix of a linearization.
 #[derive(Debug, Clone)]
 struct Beginning {
     placed: Placed,
     value: u32,
-    /// How many steps with an answer were placed.
+    /// The number of placed steps that have a response.
     explained: usize,
-    /// The last step, as a place in the tree of all that was tried.
+    /// The last step, as an index into the [`Tree`].
     last: Option<usize>,
 }
 
-/// The tree of all that was tried: a step, and the one before it.
+/// All explored prefixes, as pairs of parent and step.
 #[derive(Debug, Default)]
 struct Tree(Vec<(Option<usize>, usize)>);
 
@@ -114,7 +113,7 @@ impl Tree {
     }
 }
 
-/// Looks for an order of steps that begins with nothing and visits at most so many states.
+/// Searches for a linearization that starts from an absent key.
 pub(super) fn explain(steps: &[Step], states_max: usize) -> Result<(), Stuck> {
     let wanted = steps.iter().filter(|step| step.answered.is_some()).count();
     let mut tree = Tree::default();
@@ -144,14 +143,14 @@ fn stuck(steps: &[Step], tree: &Tree, best: &Beginning, undecided: bool) -> Stuc
     Stuck { undecided, order: tree.order(best.last), value: best.value, next }
 }
 
-/// What may come next: whatever was called before the first answer that is still to come.
+/// The candidates for the next step: those invoked before the earliest pending response.
 fn next(steps: &[Step], beginning: &Beginning) -> impl Iterator<Item = usize> {
     let left = || (0..steps.len()).filter(|&step| !beginning.placed.has(step));
     let first_answer = left().filter_map(|step| steps[step].answered).min().unwrap_or(u64::MAX);
     left().filter(move |&step| steps[step].called < first_answer)
 }
 
-/// Places whatever changes nothing and fits.
+/// Places all legal read-only steps.
 fn absorb(steps: &[Step], tree: &mut Tree, beginning: &mut Beginning) {
     loop {
         let fits = |&step: &usize| {
@@ -169,7 +168,7 @@ fn absorb(steps: &[Step], tree: &mut Tree, beginning: &mut Beginning) {
     }
 }
 
-/// Opens every way to go on. The last one opened is tried first: the one that was answered first.
+/// Pushes every extension of a prefix. The step with the earliest response is pushed last, and so is tried first.
 fn branch(steps: &[Step], tree: &mut Tree, from: &Beginning, open: &mut Vec<Beginning>) {
     let (mut answered, mut unknown): (Vec<usize>, Vec<usize>) =
         next(steps, from).partition(|&step| steps[step].answered.is_some());
@@ -186,13 +185,13 @@ fn branch(steps: &[Step], tree: &mut Tree, from: &Beginning, open: &mut Vec<Begi
 }
 
 fn place(steps: &[Step], tree: &mut Tree, mut beginning: Beginning, step: usize, open: &mut Vec<Beginning>) {
-    beginning.value = steps[step].outcome.apply(beginning.value).expect("only what fits is placed");
+    beginning.value = steps[step].outcome.apply(beginning.value).expect("only legal steps are placed");
     tree.grow(&mut beginning, step);
     beginning.explained += usize::from(steps[step].answered.is_some());
     open.push(beginning);
 }
 
-/// Places operations without an answer, each of which needs the one before it, until the wanted one fits.
+/// Places a chain of steps with unknown outcomes, each depending on the previous one, until `wanted` is legal.
 fn explain_by_unknown(
     steps: &[Step],
     tree: &mut Tree,
@@ -204,9 +203,9 @@ fn explain_by_unknown(
 ) {
     for &step in unknown.iter().filter(|step| !from.placed.has(**step)) {
         let Outcome::Sets { needs, .. } = steps[step].outcome else {
-            unreachable!("a get without an answer is left out")
+            unreachable!("a get without a response is omitted")
         };
-        // Behind the first only one that needs what is there: any other could do without those before it.
+        // After the first step, only conditional writes count. Any other write would make its predecessors unnecessary.
         let leans = values.len() == 1 || needs.is_some();
         let Some(value) = steps[step].outcome.apply(from.value).filter(|value| leans && !values.contains(value)) else {
             continue;

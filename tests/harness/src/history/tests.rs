@@ -1,4 +1,4 @@
-//! Histories that have an order and histories that have none; and the search against one that tries everything.
+//! Tests of the linearizability checker, including a comparison with brute force.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -24,7 +24,7 @@ fn found(value: &str) -> Answer {
 
 const NOTHING: Answer = Answer::Found(None);
 
-/// Operations of one key with the moments of their call and their answer.
+/// Builds a one-key history from operations with their invocation and response times.
 fn history(events: &[(Ask, u64, u64, Answer)]) -> History {
     let event = |(ask, called, answered, answer): &(Ask, u64, u64, Answer)| Event {
         client: *called,
@@ -38,14 +38,14 @@ fn history(events: &[(Ask, u64, u64, Answer)]) -> History {
 }
 
 #[test]
-fn what_an_order_explains_passes() {
+fn linearizable_histories_pass() {
     use Answer::{Differs, Done, Refused, Unknown};
     let good: &[&[_]] = &[
         &[],
         &[(put("a"), 0, 5, Done), (Ask::Get, 6, 7, found("a"))],
-        // A write shows at some moment between its call and its answer.
+        // A write takes effect between its invocation and its response.
         &[(put("a"), 0, 9, Done), (Ask::Get, 2, 3, NOTHING), (Ask::Get, 4, 5, found("a"))],
-        // One without an answer shows late.
+        // A write with an unknown outcome takes effect late.
         &[(put("a"), 0, 1, Unknown), (Ask::Get, 50, 51, NOTHING), (Ask::Get, 60, 61, found("a"))],
         // Or never.
         &[(put("a"), 0, 1, Unknown), (Ask::Get, 50, 51, NOTHING)],
@@ -58,7 +58,7 @@ fn what_an_order_explains_passes() {
             (create("b"), 4, 5, Done),
             (Ask::Get, 6, 7, found("b")),
         ],
-        // What nobody knows of happens in a chain, each needing the one before.
+        // A chain of unknown outcomes, each depending on the previous one.
         &[
             (put("a"), 0, 1, Unknown),
             (replace("b", "c"), 2, 3, Unknown),
@@ -75,23 +75,23 @@ fn what_an_order_explains_passes() {
 }
 
 #[test]
-fn what_no_order_explains_is_told() {
+fn non_linearizable_histories_fail() {
     use Answer::{Differs, Done, Refused, Unknown};
     let bad: &[&[_]] = &[
         // A lost write.
         &[(put("a"), 0, 5, Done), (Ask::Get, 6, 7, NOTHING)],
         // A stale read after a fresh one.
         &[(put("a"), 0, 9, Done), (Ask::Get, 2, 3, found("a")), (Ask::Get, 4, 5, NOTHING)],
-        // A write seen before it was asked for.
+        // A write observed before its invocation.
         &[(Ask::Get, 0, 4, found("a")), (put("a"), 5, 6, Unknown)],
         // Two winners.
         &[(create("a"), 0, 9, Done), (create("b"), 1, 8, Done)],
         &[(put("a"), 0, 1, Done), (replace("a", "b"), 2, 8, Done), (replace("a", "c"), 3, 9, Done)],
         // Neither of two wins.
         &[(create("a"), 0, 9, Differs), (create("b"), 1, 8, Differs)],
-        // Something nobody wrote.
+        // A value that was never written.
         &[(put("a"), 0, 1, Unknown), (put("b"), 2, 3, Done), (Ask::Get, 4, 5, found("c"))],
-        // What came back twice had two effects.
+        // One write takes effect twice.
         &[
             (create("a"), 0, 1, Unknown),
             (Ask::Get, 2, 3, found("a")),
@@ -99,22 +99,22 @@ fn what_no_order_explains_is_told() {
             (Ask::Get, 6, 7, found("b")),
             (Ask::Get, 8, 9, found("a")),
         ],
-        // A refused write shows.
+        // A rejected write is visible.
         &[(put("a"), 0, 1, Refused), (Ask::Get, 2, 3, found("a"))],
         // A deleted object comes back.
         &[(put("a"), 0, 1, Done), (Ask::Delete, 2, 3, Done), (Ask::Get, 4, 5, found("a"))],
-        // A condition fails though nobody else was there.
+        // A condition fails without a concurrent write.
         &[(put("a"), 0, 1, Done), (replace("a", "b"), 2, 3, Differs)],
     ];
     for events in bad {
         let violation = history(events).check().unwrap_err();
         assert!(!violation.undecided);
-        assert!(violation.to_string().starts_with("no order explains what was seen of key."), "{violation}");
+        assert!(violation.to_string().starts_with("the history of key is not linearizable."), "{violation}");
     }
 }
 
 #[test]
-fn keys_are_judged_apart_and_a_story_names_what_could_not_come_next() {
+fn violation_names_key_and_blocked_operations() {
     let history = History::new();
     let seen = |client, key, ask, answer| history.end(history.begin(client, key, ask), answer);
     seen(1, "good", put("a"), Answer::Done);
@@ -125,26 +125,26 @@ fn keys_are_judged_apart_and_a_story_names_what_could_not_come_next() {
     let violation = history.check().unwrap_err();
     assert_eq!((violation.key.as_str(), history.len()), ("bad", 5));
     let story = violation.to_string();
-    for part in ["1 of 3 operations", "client 1: put b -> done", "Then there is b,", "client 3: get -> c"] {
+    for part in ["1 of 3 operations", "client 1: put b -> done", "The value is then b,", "client 3: get -> c"] {
         assert!(story.contains(part), "{part}: {story}");
     }
 }
 
 #[test]
-fn a_search_that_is_too_long_says_so() {
+fn state_limit_reports_undecided() {
     let writes = (0..20).map(|n| (put(&format!("v{n}")), n, 100 + n, Answer::Done));
     let events: Vec<_> = writes.chain([(Ask::Get, 200, 201, NOTHING)]).collect();
     assert!(history(&events).check_within(1000).unwrap_err().undecided);
 }
 
 #[test]
-fn a_long_history_with_many_unknown_outcomes_is_judged() {
+fn long_history_with_unknown_outcomes_is_decided() {
     let mut random = StdRng::seed_from_u64(5);
     let history = run(&mut random, 1000, 8, 4);
     history.check_within(100_000).unwrap();
 }
 
-/// Runs clients against a register that takes each effect at a random moment: every history has an order.
+/// Generates a linearizable history from a register that applies each operation at a random time.
 fn run(random: &mut StdRng, operations: usize, clients: u64, unknown_one_in: u32) -> History {
     struct Open {
         id: OperationId,
@@ -205,7 +205,7 @@ fn take_effect(ask: &Ask, value: &mut Option<String>) -> Answer {
 }
 
 #[test]
-fn whatever_a_register_did_passes() {
+fn register_histories_pass() {
     for seed in 0..300 {
         let mut random = StdRng::seed_from_u64(seed);
         let history = run(&mut random, 40, 4, 5);
@@ -213,7 +213,7 @@ fn whatever_a_register_did_passes() {
     }
 }
 
-/// Tries every order, and every choice of what happened at all.
+/// Brute force: tries every order and every subset of the unknown outcomes.
 fn has_order(steps: &[Step], placed: u32, value: u32) -> bool {
     let left = || (0..steps.len()).filter(|step| placed & (1 << step) == 0);
     if left().all(|step| steps[step].answered.is_none()) {
@@ -226,7 +226,7 @@ fn has_order(steps: &[Step], placed: u32, value: u32) -> bool {
 }
 
 #[test]
-fn the_search_agrees_with_one_that_tries_everything() {
+fn search_agrees_with_brute_force() {
     let (mut good, mut bad) = (0, 0);
     for seed in 0..20_000 {
         let mut random = StdRng::seed_from_u64(seed);
