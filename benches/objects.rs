@@ -5,11 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn::ask::signature::{self, Request};
-use cairn::assembly::root_key::RootKeySources;
-use cairn::assembly::{Assembly, Parts};
-use cairn::dev::directories;
-use cairn::node::cluster_file::ClusterFile;
+use cairn_admin_api::client::signature::{self, Request};
 use cairn_core::Clock;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
@@ -17,6 +13,11 @@ use cairn_gateway::GatewayConfig;
 use cairn_journal::Shell;
 use cairn_journal::files::real::RealFiles;
 use cairn_lsm::SledOverlays;
+use cairn_node::config::cluster_file::ClusterFile;
+use cairn_node::drives::dev_layout;
+use cairn_node::runtime::root_key::RootKeySources;
+use cairn_node::environment::Parts;
+use cairn_node::runtime::{Assembly};
 use cairn_repair::RepairConfig;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use http_body_util::{BodyExt, Full};
@@ -26,7 +27,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 async fn start(dir: &Path) -> Assembly {
     let files = Arc::new(RealFiles);
-    let plan = directories::plan(&*files, dir, None).expect("an empty directory");
+    let plan = dev_layout::plan(&*files, dir, None).expect("an empty directory");
     let parts = Parts {
         files,
         overlays: Arc::new(SledOverlays::discard_and_open(dir.join("overlay")).expect("sled opens")),
@@ -34,7 +35,7 @@ async fn start(dir: &Path) -> Assembly {
         clock: SystemClock::start(),
         entropy: SystemEntropy::shared(),
         shell: Shell::Thread,
-        history: cairn::history::History::default(),
+        log_retention: cairn_node::config::log_retention::History::default(),
     };
     let cluster = ClusterFile::draw(&SystemEntropy);
     Assembly::start(
@@ -52,9 +53,10 @@ async fn start(dir: &Path) -> Assembly {
 
 async fn send(assembly: &Assembly, clock: &dyn Clock, method: &str, path: &str, body: Bytes) -> usize {
     let host = "127.0.0.1:9000";
-    let asked = Request { method, host, path, query: "", has_body: !body.is_empty() };
+    let asked = Request { method, host, path, query: "", body: body.is_empty().then_some(&[]) };
     let mut request = http::Request::builder().method(method).uri(path).header("content-length", body.len());
-    for (name, value) in signature::sign(asked, assembly.credentials(), clock.wall()) {
+    let key = assembly.credentials();
+    for (name, value) in signature::sign(asked, &key.access_key, &key.secret_key, clock.wall()) {
         request = request.header(name, value);
     }
     let request = request.body(Full::new(body)).expect("a well-formed request");

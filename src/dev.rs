@@ -1,7 +1,7 @@
-//! `cairn dev`: one process, all roles, directories as drives; or, with `--processes`, a cluster on this machine.
+//! `cairn dev`: a development server in one process with directories as drives or, with `--processes`, a cluster on
+//! this machine.
 
-pub mod directories;
-mod forgetful;
+mod args;
 pub mod processes;
 
 use std::path::{Path, PathBuf};
@@ -17,53 +17,41 @@ use cairn_lsm::MemoryOverlays;
 use cairn_repair::RepairConfig;
 use cairn_state_machine::rows::lifecycle::Day;
 
-use crate::again::Ended;
-use crate::alone::{self, Ending, Place};
-use crate::assembly::root_key::RootKeySources;
-use crate::assembly::{Assembly, Parts};
-use crate::cli::DevArgs;
-use crate::credentials::Credentials;
-use crate::key_files;
-use crate::master_keys;
-use crate::show;
-use crate::tls::TlsConfig;
+pub use args::DevArgs;
+use cairn_node::config::credentials::Credentials;
+use cairn_node::config::key_files;
+use cairn_node::config::master_keys;
+use cairn_node::config::tls::TlsConfig;
+use cairn_node::drives::dev_layout;
+use cairn_node::environment::Parts;
+use cairn_node::fault_injection::lost_writes;
+use cairn_node::format;
+use cairn_node::runtime::Assembly;
+use cairn_node::runtime::restart::Ended;
+use cairn_node::runtime::root_key::RootKeySources;
+use cairn_node::runtime::standalone::{self, Ending, Place};
 
-/// Below this a filesystem is too small to start on: each drive needs room for a segment of its journal, of the log, and
-/// for runs.
+/// The minimum free space per drive: enough for a journal segment, a log segment and the runs.
 const SPACE_PER_DRIVE_MIN: u64 = 128 << 20;
 
-/// Below this a warning is due: it will not be long until writes are refused.
+/// Below this much free space per drive, warn that writes will soon be refused.
 const SPACE_PER_DRIVE_SMALL: u64 = 1 << 30;
 
-/// Why a server cannot be started, beside what its parts say.
+/// The filesystem is not suitable.
 #[derive(Debug, thiserror::Error)]
 pub enum DevError {
-    /// The directory cannot be asked for its space.
+    /// Its free space cannot be queried.
     #[error("{path}: {source}")]
-    Directory {
-        /// Which directory.
-        path: PathBuf,
-        /// Why not.
-        source: std::io::Error,
-    },
-    /// There is no room to begin with.
-    #[error("{path} has {available} left, and {drives} drives need at least {needed} to start")]
-    NoSpace {
-        /// Where.
-        path: PathBuf,
-        /// What there is.
-        available: String,
-        /// For how many drives.
-        drives: u16,
-        /// What they need.
-        needed: String,
-    },
+    Directory { path: PathBuf, source: std::io::Error },
+    /// It has too little free space.
+    #[error("{path} has {available} free, but {drives} drives need at least {needed} to start")]
+    NoSpace { path: PathBuf, available: String, drives: u16, needed: String },
 }
 
-/// Runs until it is told to end.
+/// Runs until a shutdown signal or a failure.
 pub async fn run(args: DevArgs) -> anyhow::Result<()> {
     key_files::require_state_outside_drives(&args.dir, &[])?;
-    // A directory that was made for several processes goes on as that.
+    // A directory created with `--processes` keeps that mode.
     match args.processes.or_else(|| processes::formed_with(&args.dir)) {
         Some(processes) => processes::run(args, processes).await,
         None => one_process(args).await,
@@ -71,14 +59,14 @@ pub async fn run(args: DevArgs) -> anyhow::Result<()> {
 }
 
 async fn one_process(args: DevArgs) -> anyhow::Result<()> {
-    if let Some(moment) = args.dies_at {
+    if let Some(moment) = args.crash_at {
         moment.is_the_end();
     }
     let mut ending = Ending::listen()?;
     let files: Arc<dyn Files> = Arc::new(RealFiles);
     let demanded = Credentials::from_environment()?;
-    // Everything that can be refused is refused before anything is made: first the directories, then the address.
-    let plan = directories::plan(&*files, &args.dir, args.drives)?;
+    // Validate the directories and bind the address before anything is created.
+    let plan = dev_layout::plan(&*files, &args.dir, args.drives)?;
     let mut place = Place::take(args.listen, args.metrics, &args.dir).await?;
     place.make_directory()?;
     let warnings = check_space(&*files, &args.dir, &plan)?;
@@ -90,7 +78,7 @@ async fn one_process(args: DevArgs) -> anyhow::Result<()> {
         clock: SystemClock::start(),
         entropy: SystemEntropy::shared(),
         shell: Shell::Thread,
-        history: args.history,
+        log_retention: args.log_retention,
     };
     let tls = args.tls.config()?.as_ref().map(TlsConfig::open).transpose()?;
     let master_keys = master_keys::settle(&args.dir, &*parts.entropy)?;
@@ -105,21 +93,21 @@ async fn one_process(args: DevArgs) -> anyhow::Result<()> {
     let identities = plan.present.iter().map(|(_, identity)| *identity);
     let cluster = key_files::load_or_create_cluster_file(&args.dir, identities, &*parts.entropy)?;
     let root_key = RootKeySources { demanded, saved: Credentials::saved_in(&args.dir) };
-    let slow = alone::print_if_slow();
+    let slow = standalone::print_if_slow();
     let assembly = Assembly::start(parts, &args.dir, &plan, &cluster, root_key, repair, gateway).await?;
     drop(slow);
-    if let Some(label) = &args.forgets {
-        forgetful::make(&assembly, label)?;
+    if let Some(label) = &args.lose_writes_on {
+        lost_writes::make(assembly.client(), assembly.drives(), label)?;
     }
     let drives = format!("directories below {}", args.dir.display());
-    match alone::serve(assembly, &mut place, &mut ending, &drives, &warnings).await? {
+    match standalone::serve(assembly, &mut place, &mut ending, &drives, &warnings).await? {
         Ended::Asked => Ok(()),
-        // Another start would take fresh directories for lost ones: whoever watches decides about that.
+        // No in-process restart: it would replace failed drives with new directories, which the user should decide.
         Ended::Failed(failed) => Err(failed.cause.into()),
     }
 }
 
-/// Somebody watches: data that no longer fits the drives is coded anew after seconds, not hours.
+/// Shortens the delays, so that re-encoding and lifecycle rules can be observed within seconds.
 fn repair_config(lifecycle_day: Day) -> RepairConfig {
     let seconds = RepairConfig::for_dev();
     RepairConfig {
@@ -133,7 +121,7 @@ fn repair_config(lifecycle_day: Day) -> RepairConfig {
     }
 }
 
-fn check_space(files: &dyn Files, dir: &Path, plan: &directories::Plan) -> Result<Vec<String>, DevError> {
+fn check_space(files: &dyn Files, dir: &Path, plan: &dev_layout::Plan) -> Result<Vec<String>, DevError> {
     let drives = plan.of;
     let space = files.space(dir).map_err(|source| DevError::Directory { path: dir.to_owned(), source })?;
     let needed = |each: u64| each * u64::from(drives);
@@ -141,13 +129,13 @@ fn check_space(files: &dyn Files, dir: &Path, plan: &directories::Plan) -> Resul
     if !plan.formed && space.available_bytes < needed(SPACE_PER_DRIVE_MIN) {
         return Err(DevError::NoSpace {
             path: dir.to_owned(),
-            available: show::bytes(space.available_bytes),
+            available: format::bytes(space.available_bytes),
             drives,
-            needed: show::bytes(needed(SPACE_PER_DRIVE_MIN)),
+            needed: format::bytes(needed(SPACE_PER_DRIVE_MIN)),
         });
     }
     if space.available_bytes < needed(SPACE_PER_DRIVE_SMALL) {
-        return Ok(vec![format!("only {} left on {}", show::bytes(space.available_bytes), dir.display())]);
+        return Ok(vec![format!("only {} left on {}", format::bytes(space.available_bytes), dir.display())]);
     }
     Ok(Vec::new())
 }

@@ -30,7 +30,7 @@ use crate::http::server::{self, Handler, Limits};
 use crate::http::shutdown::Shutdown;
 use crate::http::tls::Tls;
 use crate::request::admin_route::diagnostics::Diagnostics;
-use crate::request::admin_route::{AdminApi, AdminRoute, Users};
+use crate::request::admin_route::{AdminApi, AdminRoute};
 use crate::request::admission::Admission;
 use crate::request::dispatch::Dispatcher;
 use crate::request::fast_path::FastPath;
@@ -186,14 +186,8 @@ impl Gateway {
         };
         let verified = builder().build();
         let mut signed = builder();
-        let users = Users {
-            cluster,
-            client: client.clone(),
-            sealer: SecretCipher::new(&secret),
-            entropy: Arc::clone(&entropy),
-        };
-        let diagnostics = Diagnostics { api: Arc::clone(&admin), sealer: users.sealer.clone() };
-        let admin = AdminRoute::new(admin, users, Arc::clone(&keys), hosts.clone());
+        let diagnostics = Diagnostics { api: Arc::clone(&admin), sealer: SecretCipher::new(&secret) };
+        let admin = AdminRoute::new(admin, Arc::clone(&keys), hosts.clone());
         signed.set_route(Routes { admin, verified: verified.clone() });
         let s3 = signed.build();
         let service = Service {

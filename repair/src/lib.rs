@@ -22,6 +22,7 @@
 //! The daemon only proposes changes, including that a drive is lost; the log decides. Every change is a compare-and-set
 //! that the state machine validates, so two active daemons could at worst duplicate work.
 
+pub mod audit;
 pub mod census;
 pub mod compact;
 pub mod config;

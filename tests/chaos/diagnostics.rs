@@ -7,10 +7,10 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cairn::credentials::Credentials;
 use cairn_harness::s3::unsigned;
 use cairn_harness::server::{Launch, Server};
 use cairn_harness::{S3, Site, page};
+use cairn_node::config::credentials::Credentials;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -98,7 +98,7 @@ async fn a_surviving_leader_reports_the_lost_quorum_before_and_after_its_restart
     // Gossip still calls the node alive, as it does for one in a restart loop.
     site.kill("three");
     let (text, _) = site.run("one", "cairn status");
-    assert!(text.contains("2 of 3 alive, 3 vote (3 wanted), writes survive the loss of 0 more"), "{text}");
+    assert!(text.contains("2 of 3 alive, 3 voters (target 3), writes survive the loss of 0 more"), "{text}");
     page::run(site, page::part(TROUBLESHOOTING, "A node is down"));
 
     site.kill("two");
@@ -143,7 +143,7 @@ fn a_surviving_follower_reports_paused_voters_also_to_commands_on_their_machines
     site.signal("three", Signal::CONT);
     let text = wait_for(|| site.run("one", "cairn status").0, "2 of 3 alive");
     assert!(!text.contains("unknown or none"), "{text}");
-    wait_for(|| site.run("one", "cairn raft add 10.0.0.3:7000").0, "leads in term");
+    wait_for(|| site.run("one", "cairn raft add 10.0.0.3:7000").0, "is the leader in term");
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn an_unmounted_disk_has_no_free_space_and_a_remedy() {
     // What remains after a lazy unmount: an empty directory on another filesystem.
     fs::rename(&drives[2], home.path().join("detached")).unwrap();
     fs::create_dir(&drives[2]).unwrap();
-    let report = wait_for(|| server.ask(&["doctor"]).0, "takes no writes");
+    let report = wait_for(|| server.ask(&["doctor"]).0, "does not accept writes");
     let replace = format!("cairn drive replace {}", drives[2].display());
     assert!(report.contains("mounted") && report.contains(&replace), "{report}");
     assert_eq!(drive_at(&server, &drives[2])["available_bytes"], Value::Null);
@@ -212,7 +212,7 @@ fn an_unmounted_disk_has_no_free_space_and_a_remedy() {
     assert!(text.contains("may be unmounted") && !text.contains("Filesystem"), "{text}");
 
     let old = drive_at(&server, &drives[2])["id"].as_str().unwrap().to_owned();
-    wait_for(|| server.ask(&["drive", "replace", "m3/c", drives[2].to_str().unwrap()]).0, "takes the place of");
+    wait_for(|| server.ask(&["drive", "replace", "m3/c", drives[2].to_str().unwrap()]).0, "and replaces");
     let (text, code) = server.ask(&["drive", "identify", "m3/c"]);
     assert!(code == 0 && !text.contains(&old), "{text}");
     let (text, _) = server.ask(&["drive", "identify", &old]);

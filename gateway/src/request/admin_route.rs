@@ -4,12 +4,11 @@
 //! supplies the implementation as an [`AdminApi`].
 
 pub mod diagnostics;
-pub mod users;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
+use http::{Extensions, HeaderMap, Method, Request, Response, Uri};
 use s3s::route::S3Route;
 use s3s::{Body, S3Request, S3Response, S3Result, s3_error};
 
@@ -17,8 +16,6 @@ use crate::authn::access_keys::AccessKeyCache;
 use crate::http::body::{BodyError, BodyMonitor};
 use crate::http::host::Hosts;
 use crate::http::metrics;
-
-pub use self::users::Users;
 
 /// The path prefix of the admin API.
 pub const ADMIN_PREFIX: &str = "/.cairn/v1/";
@@ -28,8 +25,8 @@ pub const ADMIN_BODY_BYTES_MAX: u64 = 1024 * 1024;
 /// Serves admin requests. Every caller has been authenticated with a root key.
 #[async_trait::async_trait]
 pub trait AdminApi: Send + Sync + 'static {
-    /// Returns the status and JSON body for one request. `path` is what follows [`ADMIN_PREFIX`].
-    async fn call(&self, method: &Method, path: &str, query: &str, body: Bytes) -> (StatusCode, Bytes);
+    /// Serves one request, whose path starts with [`ADMIN_PREFIX`].
+    async fn call(&self, request: Request<Bytes>) -> Response<Bytes>;
 
     /// A JSON report from local state if this node has no quorum, and `None` if it has one. The caller's root key was checked
     /// only against rows that may be stale: see [`diagnostics`].
@@ -41,14 +38,13 @@ pub trait AdminApi: Send + Sync + 'static {
 /// The s3s route of the admin API.
 pub struct AdminRoute {
     api: Arc<dyn AdminApi>,
-    users: Users,
     keys: Arc<AccessKeyCache>,
     pub hosts: Hosts,
 }
 
 impl AdminRoute {
-    pub fn new(api: Arc<dyn AdminApi>, users: Users, keys: Arc<AccessKeyCache>, hosts: Hosts) -> Self {
-        Self { api, users, keys, hosts }
+    pub fn new(api: Arc<dyn AdminApi>, keys: Arc<AccessKeyCache>, hosts: Hosts) -> Self {
+        Self { api, keys, hosts }
     }
 }
 
@@ -93,18 +89,12 @@ impl S3Route for AdminRoute {
         if self.keys.row(access_key).await?.is_none_or(|row| request.extensions.get() != Some(&row)) {
             return Err(s3_error!(InvalidAccessKeyId));
         }
-        let path = request.uri.path().strip_prefix(ADMIN_PREFIX).unwrap_or_default();
-        let query = request.uri.query().unwrap_or_default();
-        // The gateway manages users itself, so that no other component sees their secrets.
-        let answered = match path.strip_prefix("users") {
-            Some(rest) if rest.is_empty() || rest.starts_with('/') => {
-                self.users.call(&request.method, rest.trim_start_matches('/')).await
-            }
-            _ => self.api.call(&request.method, path, query, body).await,
-        };
-        let (status, answer) = answered;
-        let mut response = S3Response::with_status(Body::from(answer), status);
-        response.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        let mut forwarded = Request::new(body);
+        (*forwarded.method_mut(), *forwarded.uri_mut()) = (request.method, request.uri);
+        *forwarded.headers_mut() = request.headers;
+        let (head, body) = self.api.call(forwarded).await.into_parts();
+        let mut response = S3Response::with_status(Body::from(body), head.status);
+        response.headers = head.headers;
         Ok(response)
     }
 }

@@ -1,28 +1,28 @@
-//! A disk that really runs out of space: filled by clients, then by another program that takes every block that is freed.
+//! Simulation of a full disk. Clients fill it, and then another program takes every block that is freed.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn::assembly::Assembly;
 use cairn_harness::seed;
 use cairn_journal::files::faulty::FaultPlan;
 use cairn_journal::files::reserve::{RESERVE_FILE, Reserve};
+use cairn_node::runtime::Assembly;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::{BUCKET, Client, SimulatedClock, World};
 
-/// What all six drives have together.
+/// Shared by all six drives.
 const CAPACITY: u64 = 1 << 30;
 
-/// What is left of it for the objects: the headroom that chunks leave, and some 30 MiB.
+/// Initial free space: the headroom that chunks must leave, plus about 30 MiB.
 const FREE_BYTES: u64 = 112 << 20;
 
 /// How long deleted objects may take to free their space, in simulated time.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// More single deletes than the log's share of a reserve has space for, so that its segments must be reused.
+/// More deletes than fit in the log's share of the reserve, which forces segment reuse.
 const DELETES_MIN: usize = 6_000;
 
 /// Long keys make large rows, so that few empty objects fill the metadata.
@@ -100,14 +100,14 @@ impl World {
             }
             assert_eq!(client.send("PUT", &path(0, 0), "", Bytes::new()).await.0, 507);
         });
-        let first = cairn::dev::directories::path(Self::dir(), 1);
+        let first = cairn_node::drives::dev_layout::path(Self::dir(), 1);
         assert!(Reserve::load(self.files.shared(), &first).unwrap().usage().log_bytes > 0, "{RESERVE_FILE} is unused");
 
         self.until_power_cut(async |world, assembly| {
             let client = client(assembly);
             sleep(TIMEOUT).await;
             assert!(world.heals(assembly).await);
-            assert!(assembly.metadata().status().log.failed.is_empty(), "a full drive has not failed");
+            assert!(assembly.metadata().status().log.failed.is_empty(), "a full drive must not be marked as failed");
             // The other program returns only what the deletes have freed.
             world.files.set_plan(plan(CAPACITY, false));
             sleep(Duration::from_secs(1)).await;

@@ -25,7 +25,6 @@ use cairn_state_machine::rows::config::{BucketConfig, BucketProfile};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{FUNCTION_VERSION, Operation, Outcome, Row, RowSource, Table};
-use http::{Method, StatusCode};
 use md5::{Digest as _, Md5};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -60,10 +59,12 @@ struct Echo;
 
 #[async_trait::async_trait]
 impl AdminApi for Echo {
-    async fn call(&self, method: &Method, path: &str, query: &str, body: Bytes) -> (StatusCode, Bytes) {
+    async fn call(&self, request: http::Request<Bytes>) -> http::Response<Bytes> {
+        let (method, uri, body) = (request.method(), request.uri(), request.body());
+        let (path, query) = (&uri.path()[cairn_gateway::ADMIN_PREFIX.len()..], uri.query().unwrap_or_default());
         assert_ne!(path, "panic", "a test requested this panic");
         let text = format!(r#"{{"request": "{method} {path}?{query}", "bytes": {}}}"#, body.len());
-        (StatusCode::OK, text.into())
+        http::Response::builder().header("content-type", "application/json").body(text.into()).unwrap()
     }
 }
 

@@ -1,0 +1,128 @@
+//! The server side of the admin API. The gateway has verified a root key's signature before any handler runs.
+//!
+//! The types and the table of endpoints are in `cairn_admin_api`. `router` connects each endpoint to its handler, and `rpc` serves
+//! the requests that other nodes forward. Every other module holds the handlers of one noun.
+
+mod audit;
+mod bucket;
+mod drain;
+mod drive;
+mod error;
+mod log;
+mod node;
+mod placement;
+mod profile;
+mod quarantine;
+pub mod raft;
+mod rebalance;
+mod repair;
+mod router;
+mod rpc;
+mod secret;
+pub mod status;
+mod unreadable;
+mod user;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_cluster::Service;
+use cairn_cluster::service::{Declined, Failure, Reply, Request};
+use cairn_core::{Clock, ClusterId, Drives, Entropy};
+use cairn_gateway::AdminApi;
+use cairn_iam::SecretCipher;
+use cairn_metadata::{Client, MetadataNode};
+use cairn_repair::{FaultQueue, Meter, Pace};
+use futures::future::BoxFuture;
+
+pub use self::error::AdminError;
+use self::status::StatusService;
+use self::unreadable::UnreadableScanner;
+use crate::drives::local::OwnDrives;
+use crate::drives::replacement::Newcomers;
+use crate::peers::view::Outlook;
+use crate::peers::certificates::Certificates;
+use crate::peers::rpc::{ON_SITE, STATUS, UNREADABLE};
+
+/// The components from which the handlers' dependencies are built.
+#[derive(Debug)]
+pub struct AdminParts {
+    /// The cluster id.
+    pub cluster: ClusterId,
+    /// The metadata client, with the gateway's session.
+    pub client: Client,
+    /// The local Raft member.
+    pub node: MetadataNode,
+    /// All drives, local and remote.
+    pub drives: Arc<Drives>,
+    /// The local drives.
+    pub own: Arc<OwnDrives>,
+    /// Encrypts and decrypts secret keys.
+    pub sealer: SecretCipher,
+    /// Adds drives; `None` if this node has no storage role.
+    pub newcomers: Option<Arc<Newcomers>>,
+    /// The findings and progress of the repair daemon.
+    pub meter: Meter,
+    /// The repair rate limiter.
+    pub pace: Arc<Pace>,
+    /// The chunk faults that readers have reported.
+    pub faults: Arc<FaultQueue>,
+    /// The clock.
+    pub clock: Arc<dyn Clock>,
+    /// The source of new keys.
+    pub entropy: Arc<dyn Entropy>,
+    /// The other nodes; `None` on a standalone server.
+    pub outlook: Option<Outlook>,
+    /// The local TLS certificates.
+    pub certificates: Certificates,
+}
+
+/// The admin API of one process.
+#[derive(Debug)]
+pub struct Admin {
+    router: axum::Router,
+    status: Arc<StatusService>,
+    unreadable: Arc<UnreadableScanner>,
+}
+
+impl Admin {
+    /// Builds the router.
+    pub fn new(parts: AdminParts) -> Self {
+        let (status, unreadable) = (Arc::new(StatusService::new(&parts)), Arc::new(UnreadableScanner::new(&parts)));
+        Self { router: router::build(&parts, &status, &unreadable), status, unreadable }
+    }
+
+    /// All drives, local and remote.
+    pub fn drives(&self) -> &Arc<Drives> {
+        &self.status.drives
+    }
+
+    /// The source of the cluster status.
+    pub fn status(&self) -> &Arc<StatusService> {
+        &self.status
+    }
+}
+
+#[async_trait::async_trait]
+impl AdminApi for Admin {
+    async fn call(&self, request: http::Request<Bytes>) -> http::Response<Bytes> {
+        router::call(self.router.clone(), request).await
+    }
+
+    async fn report_without_quorum(&self) -> Option<Bytes> {
+        status::quorum::report_if_lost(&self.status).await
+    }
+}
+
+impl Service for Admin {
+    fn answer(&self, request: Request) -> BoxFuture<'_, Result<Reply, Failure>> {
+        Box::pin(async move {
+            match request.method {
+                STATUS => rpc::reply(&self.status.local().await),
+                UNREADABLE => rpc::reply(&self.unreadable.scan(rpc::decode(&request.head)?).await),
+                ON_SITE => rpc::reply(&Ok(drive::run_locally(&self.status.own, &rpc::decode(&request.head)?).await)),
+                _ => Err(Declined::NoMethod.into()),
+            }
+        })
+    }
+}

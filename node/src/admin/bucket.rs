@@ -1,0 +1,93 @@
+//! Bucket usage, quotas and bucket limits. The state machine enforces the quotas and limits; these handlers only read and set them.
+
+use cairn_admin_api::api::bucket::{Bucket, BucketLimit, BucketLimitRequest, BucketPage, ListBucketsRequest, SetBucketLimitRequest, SetQuotaRequest};
+use cairn_core::{BucketId, BucketName};
+use cairn_iam::user_id;
+use cairn_metadata::{Client, View, query};
+use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Versioning};
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::owner::{EVERY_OWNER, OwnerRow};
+use cairn_state_machine::rows::upload::BucketUploadsRow;
+use cairn_state_machine::{Operation, Refusal, Row};
+
+use super::error::{Result, commit, invalid, not_found};
+
+/// The number of buckets on a page.
+const PAGE_MAX: usize = 1000;
+
+pub(super) async fn list(client: Client, request: ListBucketsRequest) -> Result<BucketPage> {
+    let after = request.after.filter(|name| !name.is_empty()).map(BucketName::new).transpose().map_err(invalid)?;
+    let view = client.read().await?;
+    let found = query::buckets(&view, after.as_ref(), PAGE_MAX)?;
+    let next = found.get(PAGE_MAX - 1).map(|(name, ..)| name.to_string());
+    let buckets = found.into_iter().map(|(_, id, row)| describe(&view, id, row)).collect::<Result<_>>()?;
+    Ok(BucketPage { buckets, next })
+}
+
+pub(super) async fn set_quota(client: Client, request: SetQuotaRequest) -> Result<Bucket> {
+    let (id, row) = find(&client.read().await?, &request.bucket)?;
+    let current = row.quota.unwrap_or_default();
+    let quota = Quota { bytes: request.bytes.unwrap_or(current.bytes), objects: request.objects.unwrap_or(current.objects) };
+    if quota != current {
+        commit(&client, vec![Operation::SetQuota(id, quota)]).await?;
+    }
+    let view = client.read().await?;
+    let (id, row) = find(&view, &request.bucket)?;
+    describe(&view, id, row)
+}
+
+pub(super) async fn get_limit(client: Client, BucketLimitRequest { user }: BucketLimitRequest) -> Result<BucketLimit> {
+    let view = client.read().await?;
+    let row = OwnerRow::get(&view, &owner_id(&view, user.as_deref())?)?.unwrap_or_default();
+    let limit = row.effective_limit(&OwnerRow::get(&view, &EVERY_OWNER.to_owned())?.unwrap_or_default());
+    let buckets = user.is_some().then_some(row.buckets);
+    Ok(BucketLimit { user, buckets, limit, inherited: row.bucket_limit.is_none() })
+}
+
+pub(super) async fn set_limit(client: Client, SetBucketLimitRequest { user, max }: SetBucketLimitRequest) -> Result<BucketLimit> {
+    let owner = owner_id(&client.read().await?, user.as_deref())?;
+    commit(&client, vec![Operation::SetBucketLimit(owner, max)]).await?;
+    get_limit(client, BucketLimitRequest { user }).await
+}
+
+/// Looks up a bucket by name.
+pub(super) fn find(view: &View, name: &str) -> Result<(BucketId, BucketRow)> {
+    let name = BucketName::new(name).map_err(invalid)?;
+    query::bucket_by_name(view, &name)?.ok_or_else(|| not_found(format_args!("there is no bucket {name}")))
+}
+
+/// The owner id of the user with this access key, or without one, the id under which the default limit is stored.
+fn owner_id(view: &View, access_key: Option<&str>) -> Result<String> {
+    let Some(key) = access_key else { return Ok(EVERY_OWNER.to_owned()) };
+    if AccessKeyRow::get(view, &key.to_owned())?.is_none_or(|row| row.root) {
+        return Err(not_found(format_args!("no user has the access key {key}; root keys have no bucket limit")));
+    }
+    Ok(user_id(ClusterRow::get(view, &())?.ok_or(Refusal::NotFormed)?.id, key))
+}
+
+fn describe(view: &View, id: BucketId, row: BucketRow) -> Result<Bucket> {
+    let BucketLedgerRow { objects, versions, bytes } = BucketLedgerRow::get(view, &id)?.unwrap_or_default();
+    let uploads = BucketUploadsRow::get(view, &id)?.unwrap_or_default();
+    let quota = row.quota.unwrap_or_default();
+    let versioning = match row.versioning {
+        Versioning::Off => "off",
+        Versioning::Enabled => "enabled",
+        Versioning::Suspended => "suspended",
+    };
+    Ok(Bucket {
+        name: row.name.to_string(),
+        id: id.to_string(),
+        created_ms: row.created.as_millis(),
+        owner: row.owner,
+        versioning: versioning.to_owned(),
+        object_lock: row.lock.is_some(),
+        objects,
+        versions,
+        bytes,
+        uploads: uploads.uploads,
+        upload_parts: uploads.parts,
+        quota_bytes: quota.bytes,
+        quota_objects: quota.objects,
+    })
+}

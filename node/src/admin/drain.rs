@@ -1,0 +1,140 @@
+//! Drains drives and nodes. `cairn_repair::drain` builds and validates the plan; this module resolves names and changes drive states.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::Arc;
+
+use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
+use cairn_core::{ChunkStore as _, Clock, DriveId, Drives, NodeId};
+use cairn_repair::Meter;
+use cairn_repair::census::drive_states;
+use cairn_repair::drain::{self, Devices};
+use cairn_state_machine::Operation;
+use cairn_state_machine::rows::topology::{DriveRow, DriveState};
+
+use super::AdminParts;
+use super::error::{Result, commit, conflict, invalid, not_found};
+use super::node::NodeDirectory;
+use crate::drives::local::OwnDrives;
+use crate::drives::names::Names;
+
+/// The dependencies of the drain handlers.
+pub(super) struct Drainer {
+    nodes: Arc<NodeDirectory>,
+    drives: Arc<Drives>,
+    local: Arc<OwnDrives>,
+    meter: Meter,
+    clock: Arc<dyn Clock>,
+}
+
+pub(super) async fn plan(drainer: Arc<Drainer>, request: DrainRequest) -> Result<DrainPlan> {
+    Ok(drainer.prepare(&request).await?.0)
+}
+
+pub(super) async fn apply(drainer: Arc<Drainer>, request: DrainRequest) -> Result<DrainPlan> {
+    let (plan, operations) = drainer.prepare(&request).await?;
+    if !operations.is_empty() {
+        commit(&drainer.nodes.client, operations).await?;
+    }
+    Ok(plan)
+}
+
+impl Drainer {
+    pub(super) fn new(parts: &AdminParts, nodes: &Arc<NodeDirectory>) -> Self {
+        let AdminParts { drives, own, meter, clock, .. } = parts;
+        Self { nodes: nodes.clone(), drives: drives.clone(), local: own.clone(), meter: meter.clone(), clock: clock.clone() }
+    }
+
+    /// Returns the plan and the operations that start it.
+    async fn prepare(&self, request: &DrainRequest) -> Result<(DrainPlan, Vec<Operation>)> {
+        if request.name.is_empty() {
+            return Err(invalid("name must not be empty"));
+        }
+        let node = if request.node { Some(self.nodes.find(&request.name).await?.0) } else { None };
+        if let Some(read_only) = self.nodes.client.covered() {
+            return Err(conflict(read_only));
+        }
+        let view = self.nodes.client.read().await?;
+        let (states, names) = (drive_states(&view)?, Names::read(&view)?);
+        let mut selected = match node {
+            Some(node) => drives_in_use(node, &states, &names)?,
+            None => [names.find_drive(&request.name, None)?.0].into(),
+        };
+        let plan = if request.undo {
+            selected.retain(|drive| states[drive].state == DriveState::Draining);
+            if selected.is_empty() {
+                let name = node.map_or_else(|| names.in_text(&request.name), |node| names.node(node));
+                return Err(conflict(format_args!("{name} is not being drained")));
+            }
+            drain::untouched(&view, &selected)?
+        } else {
+            drain::plan(&view, &self.drives, &self.devices(), &selected).await?.map_err(conflict)?
+        };
+        drop(view);
+        let rate = match self.meter.jobs().bytes_per_second(self.clock.elapsed()) {
+            Some(rate) => Some(rate),
+            None => drain::speed(&self.drives, &selected, &*self.clock).await,
+        };
+        let to = if request.undo { DriveState::Active } else { DriveState::Draining };
+        let changing = selected.iter().filter(|drive| states[drive].state != to);
+        let operations = changing.map(|&drive| Operation::SetDriveState { drive, from: states[&drive].state, to }).collect();
+        let plan = DrainPlan {
+            drives: selected.iter().map(|drive| (drive.to_string(), names.drive(*drive))).collect(),
+            undo: request.undo,
+            chunks: plan.chunks,
+            bytes: plan.bytes,
+            drives_remaining: plan.drives_left,
+            headroom_bytes: plan.room_bytes,
+            seconds: rate.map(|rate| plan.bytes.div_ceil(rate)),
+            survives_drives: plan.survives_drives,
+            survives_nodes_now: plan.survives_nodes_now,
+            survives_nodes_after: plan.survives_nodes_then,
+        };
+        Ok((plan, operations))
+    }
+
+    /// The device numbers of the local drives. Drives on one device share their free space.
+    fn devices(&self) -> Devices {
+        let drives = self.local.opened();
+        drives.iter().filter_map(|drive| Some((drive.drive(), std::fs::metadata(drive.dir().path()).ok()?.dev()))).collect()
+    }
+}
+
+fn drives_in_use(node: NodeId, states: &BTreeMap<DriveId, DriveRow>, names: &Names) -> Result<BTreeSet<DriveId>> {
+    let is_in_use = |row: &DriveRow| row.node == node && matches!(row.state, DriveState::Active | DriveState::Draining);
+    let drives: BTreeSet<_> = states.iter().filter(|(_, row)| is_in_use(row)).map(|(drive, _)| *drive).collect();
+    if drives.is_empty() {
+        return Err(not_found(format_args!("node {} has no drive in use: see `cairn drive ls`", names.node(node))));
+    }
+    Ok(drives)
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_admin_api::ErrorCode;
+    use cairn_core::{LogIndex, WallTime};
+
+    use super::*;
+
+    #[test]
+    fn draining_a_node_selects_its_drives_in_use() {
+        let row = |node, label: &str, state| DriveRow {
+            node: NodeId(node),
+            weight: 1,
+            state,
+            since: LogIndex(1),
+            changed: WallTime(0),
+            label: label.to_owned(),
+        };
+        let states = BTreeMap::from([
+            (DriveId(1), row(1, "disk-1", DriveState::Active)),
+            (DriveId(2), row(1, "disk-2", DriveState::Draining)),
+            (DriveId(3), row(2, "disk-1", DriveState::Active)),
+            (DriveId(4), row(2, "disk-9", DriveState::Removed)),
+        ]);
+        let select = |node| drives_in_use(NodeId(node), &states, &Names::default());
+        assert_eq!(select(1).unwrap(), BTreeSet::from([DriveId(1), DriveId(2)]));
+        assert_eq!(select(2).unwrap(), BTreeSet::from([DriveId(3)]));
+        assert_eq!(select(3).unwrap_err().0.code, ErrorCode::NotFound);
+    }
+}

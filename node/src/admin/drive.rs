@@ -1,0 +1,145 @@
+//! Drive operations that must run on the owning node: add a drive, start or inspect a scrub, identify the physical disk.
+//!
+//! Any node accepts the scrub and identify requests, and forwards them to the live nodes concerned.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_admin_api::Empty;
+use cairn_admin_api::api::drive::{AddDriveRequest, AddedDrive, DriveLocation, DriveReport, DriveReports, IdentifyRequest, Mount, PhysicalDisk, StartScrubRequest};
+use cairn_cluster::Standing;
+use cairn_core::{ChunkStore as _, DriveId, NodeId};
+use cairn_metadata::Client;
+use cairn_repair::census::drive_states;
+use cairn_storage_node::device;
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use super::error::{Result, conflict, invalid, unavailable};
+use super::rpc;
+use super::status::engine;
+use crate::drives::dev_layout::in_one_line;
+use crate::drives::local::OwnDrives;
+use crate::drives::names::Names;
+use crate::drives::replacement::{Newcomers, TakeInError};
+use crate::peers::view::Outlook;
+use crate::peers::rpc::ON_SITE;
+
+/// The timeout for a request to another node.
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The metadata, the local drives, and the other nodes.
+type Owners = (Client, Arc<OwnDrives>, Option<Arc<Outlook>>);
+
+/// A request to a node about its own drives.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum DriveCommand {
+    ScrubStatus,
+    /// Without a drive, scrubs all of them.
+    StartScrub { drive: Option<DriveId>, bytes_per_second: u64 },
+    Identify(DriveId),
+}
+
+pub(super) async fn add(adder: Option<Arc<Newcomers>>, request: AddDriveRequest) -> Result<AddedDrive> {
+    let adder = adder.ok_or_else(|| conflict("this node stores no data: its configuration lacks the role `storage`"))?;
+    if !request.path.is_absolute() {
+        return Err(invalid("path must be the absolute path of a directory"));
+    }
+    adder.take_in(request.replaces.as_deref(), &request.path).await.map_err(|error| match error {
+        TakeInError::Unavailable(_) => unavailable(error),
+        error => conflict(in_one_line(&error)),
+    })
+}
+
+pub(super) async fn scrub_status(owners: Owners, _: Empty) -> Result<DriveReports> {
+    broadcast(owners, DriveCommand::ScrubStatus, None).await
+}
+
+pub(super) async fn start_scrub(owners: Owners, StartScrubRequest { bytes_per_second, drive }: StartScrubRequest) -> Result<DriveReports> {
+    if bytes_per_second == 0 {
+        return Err(invalid("bytes_per_second must be greater than zero"));
+    }
+    let drive = drive.map(|name| find(&owners.0, &name)).transpose()?.map(|(drive, _)| drive);
+    broadcast(owners, DriveCommand::StartScrub { drive, bytes_per_second }, None).await
+}
+
+pub(super) async fn identify(owners: Owners, request: IdentifyRequest) -> Result<DriveReports> {
+    let (drive, node) = find(&owners.0, &request.drive)?;
+    broadcast(owners, DriveCommand::Identify(drive), Some(node)).await
+}
+
+fn find(client: &Client, name: &str) -> Result<(DriveId, NodeId)> {
+    Ok(Names::read(&client.read_stale())?.find_drive(name, None).map(|(drive, row)| (drive, row.node))?)
+}
+
+/// Runs a command on this node and on all others, or `only` on one of the others.
+async fn broadcast((client, local, cluster): Owners, command: DriveCommand, only: Option<NodeId>) -> Result<DriveReports> {
+    let mut reports = DriveReports { drives: run_locally(&local, &command).await, ..DriveReports::default() };
+    let mut replies = Vec::new();
+    if let Some(cluster) = cluster.as_deref() {
+        let members = cluster.members.borrow().clone();
+        let selected = members.0.iter().filter(|(node, _)| only.is_none_or(|only| only == **node));
+        let calls = selected.map(|(&node, member)| async move {
+            let reply: Result<Vec<DriveReport>> = match member.standing {
+                Standing::Alive => rpc::call(&cluster.pool, node, ON_SITE, &command, RPC_TIMEOUT).await.map_err(unavailable),
+                liveness => Err(unavailable(format!("it is {liveness}"))),
+            };
+            (node, reply)
+        });
+        replies = join_all(calls).await;
+    }
+    let view = client.read_stale();
+    let (states, names) = (drive_states(&view)?, Names::read(&view)?);
+    for (node, reply) in replies {
+        match reply {
+            Ok(drives) => reports.drives.extend(drives),
+            Err(error) => drop(reports.unreachable.insert(names.node(node), names.in_text(&error.to_string()))),
+        }
+    }
+    for report in &mut reports.drives {
+        if let Some((drive, row)) = report.drive.parse().ok().and_then(|drive| states.get_key_value(&drive)) {
+            (report.label, report.node) = (names.drive(*drive), names.node(row.node));
+        }
+    }
+    reports.drives.sort_by(|a, b| (a.label.len(), &a.label, &a.drive).cmp(&(b.label.len(), &b.label, &b.drive)));
+    Ok(reports)
+}
+
+/// Runs a command on the local drives. The requesting node fills in the names.
+pub(super) async fn run_locally(local: &OwnDrives, command: &DriveCommand) -> Vec<DriveReport> {
+    let mut reports = Vec::new();
+    for drive in local.opened() {
+        let (id, mut disk) = (drive.drive(), None);
+        match *command {
+            DriveCommand::ScrubStatus => {}
+            DriveCommand::StartScrub { drive: only, bytes_per_second } if only.is_none_or(|only| only == id) => {
+                drive.scrub_now(bytes_per_second);
+            }
+            DriveCommand::Identify(only) if only == id => disk = Some(locate(id, drive.dir().path().to_owned()).await),
+            DriveCommand::StartScrub { .. } | DriveCommand::Identify(_) => continue,
+        }
+        let stats = engine::stats(&drive);
+        reports.push(DriveReport { drive: id.to_string(), scrub: stats.scrub, live_bytes: stats.live_bytes, disk, ..DriveReport::default() });
+    }
+    // The disk that an operator looks for is usually one that failed to open.
+    if let DriveCommand::Identify(id) = *command
+        && reports.is_empty()
+        && let Some((_, path)) = local.failed().into_iter().find(|(drive, _)| *drive == id)
+    {
+        reports.push(DriveReport { drive: id.to_string(), disk: Some(locate(id, path).await), ..DriveReport::default() });
+    }
+    reports
+}
+
+/// Runs on a blocking thread, because the disk may hang.
+async fn locate(drive: DriveId, directory: PathBuf) -> DriveLocation {
+    let path = directory.clone();
+    let location = tokio::task::spawn_blocking(move || device::locate(drive, &path)).await;
+    let device::Location { problem, mount, disks } =
+        location.unwrap_or_else(|error| device::Location { problem: Some(error.to_string()), ..Default::default() });
+    let mount = mount.map(|device::Mount { mount_point, filesystem, device }| Mount { mount_point, filesystem, device });
+    let disks = disks.into_iter().map(|device::Disk { name, model, serial, bytes }| PhysicalDisk { name, model, serial, bytes });
+    DriveLocation { directory, problem, mount, disks: disks.collect() }
+}

@@ -1,0 +1,194 @@
+//! Converts the entries of this node's operation log to a list of changes.
+//!
+//! With `wait`, a request beyond the end of the log is a long poll: it returns when the next entry is applied, or empty on timeout.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cairn_core::{BucketId, LogIndex, SessionId};
+use cairn_metadata::{Client, LogContent, LogEntry, LogReadError, MetadataNode, View};
+use cairn_state_machine::rows::bucket::{BucketRow, made_at, made_by};
+use cairn_state_machine::rows::session::{SessionKind, SessionRow};
+use cairn_state_machine::{Batch, Operation, Proposal, Row, RowError};
+use cairn_admin_api::api::WAIT_SECONDS_MAX;
+use cairn_admin_api::api::log::{LogChange, LogOutcome, LogPage, LogRequest, is_bucket_filter};
+
+use super::error::{Result, invalid};
+use crate::format::timestamp;
+
+
+/// The number of entries returned if the request has no start index.
+const ENTRIES_DEFAULT: u64 = 100;
+
+/// The most names of deleted buckets that are looked up in the log for one page.
+const LOOKUPS_MAX: usize = 64;
+
+pub(super) async fn read((node, client): (MetadataNode, Client), request: LogRequest) -> Result<LogPage> {
+    if let Some(bucket) = request.bucket.as_ref().filter(|bucket| !is_bucket_filter(bucket)) {
+        return Err(invalid(format_args!("{bucket:?} is not a bucket name or id")));
+    }
+    let from = match request.from {
+        Some(from) => LogIndex(from),
+        None => LogIndex((client.read_stale().index().0 + 1).saturating_sub(ENTRIES_DEFAULT)),
+    };
+    if request.wait > 0 {
+        let waited = tokio::time::timeout(Duration::from_secs(request.wait.min(WAIT_SECONDS_MAX)), node.until_applied(from)).await;
+        waited.unwrap_or_default();
+    }
+    let from = from.max(node.log_begins());
+    let page = match node.read_log(from).await {
+        // The log was truncated concurrently.
+        Err(LogReadError::Gone { first }) => node.read_log(first).await?,
+        page => page?,
+    };
+    let from = page.entries.first().map_or(page.next, |entry| entry.index);
+    let mut builder = PageBuilder::new(&node, client.read_stale());
+    let mut changes = Vec::new();
+    for entry in &page.entries {
+        builder.entry(entry, request.bucket.as_deref(), &mut changes).await?;
+    }
+    Ok(LogPage { from: from.0, next: page.next.0, applied: page.applied.0, changes })
+}
+
+/// Builds the changes of one page, and caches the names that it looks up.
+struct PageBuilder<'a> {
+    node: &'a MetadataNode,
+    view: View,
+    buckets: BTreeMap<BucketId, Option<String>>,
+    sessions: BTreeMap<SessionId, Option<String>>,
+    lookups: usize,
+}
+
+impl<'a> PageBuilder<'a> {
+    fn new(node: &'a MetadataNode, view: View) -> Self {
+        Self { node, view, buckets: BTreeMap::new(), sessions: BTreeMap::new(), lookups: 0 }
+    }
+
+    async fn entry(&mut self, entry: &LogEntry, filter: Option<&str>, changes: &mut Vec<LogChange>) -> Result<()> {
+        let raft_change = |operation: &str, detail: String| LogChange {
+            index: entry.index.0,
+            ordinal: 0,
+            time: None,
+            term: entry.term,
+            access_key: None,
+            session: None,
+            role: None,
+            operation: operation.to_owned(),
+            bucket: None,
+            bucket_id: None,
+            object: None,
+            detail,
+            outcome: LogOutcome::Done,
+            refusal: None,
+        };
+        match &entry.content {
+            LogContent::Batch(batch) => self.batch(entry, batch, filter, changes).await?,
+            _ if filter.is_some() => {}
+            LogContent::Blank => changes.push(raft_change("NewLeader", String::new())),
+            LogContent::Members(members) => {
+                let role = |votes: &bool| if *votes { "voter" } else { "learner" };
+                let describe = |(id, node, voting): &(u64, _, bool)| format!("{id}={node}:{}", role(voting));
+                changes.push(raft_change("Members", members.iter().map(describe).collect::<Vec<_>>().join(" ")));
+            }
+        }
+        Ok(())
+    }
+
+    async fn batch(
+        &mut self,
+        entry: &LogEntry,
+        batch: &Batch,
+        filter: Option<&str>,
+        changes: &mut Vec<LogChange>,
+    ) -> Result<()> {
+        let mut ordinal = 0_u16;
+        for (proposal_index, proposal) in batch.proposals.iter().enumerate() {
+            for (operation_index, operation) in proposal.operations.iter().enumerate() {
+                let operation = operation.unguarded();
+                let described = operation.describe();
+                let created = matches!(operation, Operation::CreateBucket { .. }).then(|| made_by(entry.index, ordinal));
+                let (id, number) = (described.bucket.or(created), ordinal);
+                ordinal = ordinal.saturating_add(1);
+                let bucket = match (operation, id) {
+                    (Operation::CreateBucket { name, .. }, _) => Some(name.to_string()),
+                    (_, Some(id)) => self.bucket(id).await?,
+                    (_, None) => None,
+                };
+                let id = id.map(|id| id.to_string());
+                if filter.is_some_and(|filter| Some(filter) != bucket.as_deref() && Some(filter) != id.as_deref()) {
+                    continue;
+                }
+                let (outcome, refusal) = match &entry.refused {
+                    None => (LogOutcome::Unknown, None),
+                    Some(refused) => match refused.iter().find(|(proposal, operation, _)| (*proposal, *operation) == (proposal_index, operation_index)) {
+                        Some((_, _, refusal)) => (LogOutcome::Refused, Some(refusal.to_string())),
+                        None => (LogOutcome::Done, None),
+                    },
+                };
+                changes.push(LogChange {
+                    index: entry.index.0,
+                    ordinal: u32::from(number),
+                    time: Some(timestamp(batch.time)),
+                    term: entry.term,
+                    access_key: access_key(proposal, operation_index),
+                    session: proposal.request.map(|request| request.session.to_string()),
+                    role: proposal.request.map_or(Ok(None), |request| self.role(request.session))?,
+                    operation: described.what.to_owned(),
+                    bucket,
+                    bucket_id: id,
+                    object: described.key.map(|key| key.as_str().to_owned()),
+                    detail: described.detail,
+                    outcome,
+                    refusal,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// A bucket's name. That of a deleted bucket is read from the entry that created it, while the log retains that entry.
+    async fn bucket(&mut self, id: BucketId) -> Result<Option<String>> {
+        if let Some(known) = self.buckets.get(&id) {
+            return Ok(known.clone());
+        }
+        let name = match BucketRow::get(&self.view, &id)? {
+            Some(row) => Some(row.name.to_string()),
+            None if self.lookups < LOOKUPS_MAX => {
+                self.lookups += 1;
+                self.former_name(id).await
+            }
+            None => None,
+        };
+        self.buckets.insert(id, name.clone());
+        Ok(name)
+    }
+
+    async fn former_name(&self, id: BucketId) -> Option<String> {
+        let (index, ordinal) = made_at(id);
+        // The name is optional, so a truncated log is not an error.
+        let page = self.node.read_log(index).await.ok()?;
+        let LogContent::Batch(batch) = &page.entries.first()?.content else { return None };
+        let mut operations = batch.proposals.iter().flat_map(|proposal| &proposal.operations);
+        match operations.nth(usize::from(ordinal)).map(Operation::unguarded) {
+            Some(Operation::CreateBucket { name, .. }) => Some(name.to_string()),
+            _ => None,
+        }
+    }
+
+    /// The kind and node of a session.
+    fn role(&mut self, id: SessionId) -> Result<Option<String>, RowError> {
+        if let Some(known) = self.sessions.get(&id) {
+            return Ok(known.clone());
+        }
+        let role = SessionRow::get(&self.view, &id)?.map(|row| match row.kind {
+            SessionKind::Gateway => format!("gateway on {}", row.node),
+            SessionKind::Repair => format!("repair on {}", row.node),
+        });
+        self.sessions.insert(id, role.clone());
+        Ok(role)
+    }
+}
+
+fn access_key(proposal: &Proposal, operation_index: usize) -> Option<String> {
+    proposal.author(operation_index).map(|key| if key.is_empty() { "anonymous".to_owned() } else { key.to_owned() })
+}

@@ -1,0 +1,132 @@
+//! Lists and changes storage profiles, and assigns them to buckets.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use cairn_admin_api::Empty;
+use cairn_admin_api::api::profile::{self as api, ApplyProfileRequest, Profile, ProfilePlan, ProfilePlanRequest, Profiles, PutProfileRequest};
+use cairn_core::{Drives, Geometry};
+use cairn_metadata::{Client, View, query};
+use cairn_repair::census::drive_states;
+use cairn_state_machine::operation::ProfileChange;
+use cairn_state_machine::row::Table;
+use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
+use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, BucketProfile, ConfigKind};
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::topology::DriveState;
+use cairn_state_machine::{Operation, Row};
+
+use super::bucket;
+use super::error::{Result, commit, invalid, not_found};
+
+/// The most buckets that are listed.
+const BUCKETS_MAX: usize = 1000;
+
+/// A conservative estimate of the write rate of re-encoding on idle drives, including parity. The job pauses for as long as it
+/// works, so a plan doubles the resulting time.
+const BYTES_PER_SECOND: u64 = 64 << 20;
+
+pub(super) async fn list(client: Client, _: Empty) -> Result<Profiles> {
+    let view = client.read().await?;
+    let all = query::profiles(&view)?;
+    let mut assigned = Vec::new();
+    BucketConfigRow::scan(&view, &[Table::BucketConfig as u8], |(bucket, _), row| {
+        if let BucketConfig::Profile(profile) = row.config {
+            assigned.push((bucket, profile));
+        }
+        if assigned.len() < BUCKETS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    let by_id = |id: ProfileId| all.iter().find(|(known, _)| *known == id).map(|(_, row)| row);
+    let mut buckets = Vec::new();
+    for (id, BucketProfile { profile, recoded, .. }) in assigned {
+        let bucket = BucketRow::get(&view, &id)?.map_or_else(|| id.to_string(), |row| row.name.to_string());
+        let class = by_id(profile).map_or_else(String::new, |row| row.class.clone());
+        buckets.push(api::BucketProfile { bucket, class, reencoded: recoded });
+    }
+    let recommended = Geometry::standard_for(active_drives(&view)?);
+    let is_current = by_id(ProfileId::STANDARD).is_some_and(|row| row.geometry == recommended);
+    let profiles = all.iter().map(|(_, ProfileRow { class, geometry, .. })| Profile {
+        class: class.clone(),
+        geometry: geometry.to_string(),
+        survives: geometry.m(),
+        overhead: geometry.positions() as f64 / geometry.k() as f64,
+    });
+    Ok(Profiles { profiles: profiles.collect(), buckets, proposed: (!is_current).then(|| recommended.to_string()) })
+}
+
+pub(super) async fn put(client: Client, request: PutProfileRequest) -> Result<Profiles> {
+    let PutProfileRequest { class, geometry, allow_lower_redundancy: lowers } = request;
+    if class.is_empty() {
+        return Err(invalid("class must not be empty"));
+    }
+    let geometry: Geometry = geometry.parse().map_err(|_| invalid("geometry: expected a value such as 4+2"))?;
+    let view = client.read().await?;
+    let all = query::profiles(&view)?;
+    // Profiles are never deleted, so ids are never reused.
+    let next = ProfileId(all.last().map_or(0, |(id, _)| id.0 + 1));
+    let (id, from) = all.iter().find(|(_, row)| row.class == class).map_or((next, None), |(id, row)| (*id, Some(row.geometry)));
+    let drives = active_drives(&view)?;
+    if geometry.fit(drives).is_none() {
+        let required = geometry.m() + 1;
+        return Err(invalid(format_args!("{geometry} needs at least {required} drives, and {drives} are active")));
+    }
+    commit(&client, vec![Operation::Profile(ProfileChange::Put { id, class, geometry, from, lowers })]).await?;
+    list(client, Empty {}).await
+}
+
+pub(super) async fn plan((client, drives): (Client, Arc<Drives>), request: ProfilePlanRequest) -> Result<ProfilePlan> {
+    estimate(&client.read().await?, &drives, &request.bucket, &request.class)
+}
+
+pub(super) async fn apply((client, drives): (Client, Arc<Drives>), request: ApplyProfileRequest) -> Result<ProfilePlan> {
+    let view = client.read().await?;
+    let plan = estimate(&view, &drives, &request.bucket, &request.class)?;
+    let ((id, _), (profile, _)) = (bucket::find(&view, &request.bucket)?, by_class(&view, &request.class)?);
+    let config = BucketConfig::Profile(BucketProfile { profile, recoded: false, lowers: request.allow_lower_redundancy });
+    commit(&client, vec![Operation::PutBucketConfig { id, config }]).await?;
+    Ok(plan)
+}
+
+fn active_drives(view: &View) -> Result<usize> {
+    Ok(drive_states(view)?.values().filter(|row| row.state == DriveState::Active).count())
+}
+
+fn by_class(view: &View, class: &str) -> Result<(ProfileId, ProfileRow)> {
+    let found = query::profiles(view)?.into_iter().find(|(_, row)| row.class == class);
+    found.ok_or_else(|| not_found(format_args!("there is no storage class {class}: see `cairn profile ls`")))
+}
+
+fn estimate(view: &View, drives: &Drives, bucket: &str, class: &str) -> Result<ProfilePlan> {
+    let (id, row) = bucket::find(view, bucket)?;
+    let (target, standard) = (by_class(view, class)?.1, by_class(view, "STANDARD")?.1);
+    let assigned = match BucketConfigRow::get(view, &(id, ConfigKind::Profile))?.map(|row| row.config) {
+        Some(BucketConfig::Profile(assigned)) => ProfileRow::get(view, &assigned.profile)?,
+        _ => None,
+    };
+    let current = assigned.as_ref().unwrap_or(&standard);
+    let bytes = BucketLedgerRow::get(view, &id)?.unwrap_or_default().bytes;
+    let geometry = target.geometry;
+    let written_bytes = bytes.div_ceil(geometry.k() as u64) * geometry.positions() as u64;
+    let active = drive_states(view)?.into_iter().filter(|(_, row)| row.state == DriveState::Active);
+    let free = active.filter_map(|(drive, _)| Some(drives.get(drive).ok()?.health().available_bytes));
+    let free_bytes: u64 = free.fold(0, u64::saturating_add);
+    let lowers_redundancy = geometry.m() < standard.geometry.m();
+    let refused = if lowers_redundancy && row.lock.is_some() {
+        Some("its versions can be locked, so they must tolerate as many failures as STANDARD")
+    } else {
+        (written_bytes > free_bytes).then_some("the drives do not have enough free space")
+    };
+    Ok(ProfilePlan {
+        bucket: bucket.to_owned(),
+        class: target.class,
+        geometry: geometry.to_string(),
+        current: format!("{} ({})", current.class, current.geometry),
+        bytes,
+        written_bytes,
+        free_bytes,
+        survives: geometry.m(),
+        lowers_redundancy,
+        seconds: (2 * written_bytes / BYTES_PER_SECOND).max(1),
+        refused: refused.map(str::to_owned),
+    })
+}

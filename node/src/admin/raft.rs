@@ -1,0 +1,146 @@
+//! Reports Raft membership, and changes the voters and the leader.
+//!
+//! The leader keeps the number of voters at its target (`control::voters`), so it would undo a plain demotion. An operator's
+//! exclusion is therefore stored in the node's row, where every later leader finds it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_admin_api::Empty;
+use cairn_admin_api::api::raft::{RaftCommand, RaftMember, RaftRole, RaftStatus};
+use cairn_cluster::Standing;
+use cairn_core::NodeId;
+use cairn_metadata::{ChangeError, MemberStatus, MetadataNode, ProposeError};
+use cairn_state_machine::RowError;
+
+use super::error::{Result, conflict, unavailable};
+use super::node::NodeDirectory;
+use crate::control::voters;
+use crate::drives::names::Names;
+use crate::peers::view::Outlook;
+
+/// The timeout of a leadership transfer: several elections.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long to wait for a removed voter's demotion, which may need a leadership transfer and the promotion of a replacement.
+const DEMOTION_TIMEOUT: Duration = Duration::from_secs(20);
+
+const DEMOTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The time within which a newly started process learns of every live node through gossip.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The local member's view of the Raft group. It needs no quorum.
+pub fn status(node: &MetadataNode) -> RaftStatus {
+    let (status, rows) = (node.status(), node.local_rows());
+    let read = || Ok::<_, RowError>((voters::kept(&rows)?, Names::read(&rows)?));
+    let (excluded, names) = read().unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read the nodes from the metadata");
+        Default::default()
+    });
+    let describe = |member: &MemberStatus| RaftMember {
+        member: member.member,
+        node: member.node.to_string(),
+        address: names.address(member.node).map(str::to_owned),
+        role: match (status.leader == Some(member.member), member.votes) {
+            (true, _) => RaftRole::Leader,
+            (false, true) => RaftRole::Voter,
+            (false, false) => RaftRole::Learner,
+        },
+        matched_index: member.matched.map(|index| index.0),
+        lag: status.lag(member.member),
+        last_contact_ms: status.heard.get(&member.member).and_then(|ago| u64::try_from(ago.as_millis()).ok()),
+        diverged: status.astray.contains(&member.member),
+        excluded_from_voting: excluded.contains(&member.node),
+    };
+    RaftStatus {
+        member: status.voter,
+        leader: status.leader,
+        term: status.term,
+        last_index: status.last_index.0,
+        applied_index: status.applied_index.0,
+        checkpoint_index: status.run_index.0,
+        purged_index: status.purged_index.0,
+        state_machine_version: status.function,
+        lock_clock_lag_ms: u64::try_from(status.unsure.as_millis()).unwrap_or(u64::MAX),
+        state_hash: hex::encode(status.effects_hash),
+        members: status.members.iter().map(describe).collect(),
+    }
+}
+
+pub(super) async fn get(node: MetadataNode, _: Empty) -> Result<RaftStatus> {
+    Ok(status(&node))
+}
+
+pub(super) async fn change(nodes: Arc<NodeDirectory>, command: RaftCommand) -> Result<RaftStatus> {
+    match command {
+        RaftCommand::TransferLeadership { member } => nodes.raft.hand_lead(member, TRANSFER_TIMEOUT).await?,
+        RaftCommand::AddVoter { member } => add_voter(&nodes, member).await?,
+        RaftCommand::RemoveVoter { member, allow_fewer_voters } => remove_voter(&nodes, member, allow_fewer_voters).await?,
+        RaftCommand::ConfirmClock => drop(nodes.raft.believe_clock()?),
+    }
+    Ok(status(&nodes.raft))
+}
+
+fn find(node: &MetadataNode, member: u64) -> Option<MemberStatus> {
+    node.status().members.into_iter().find(|known| known.member == member)
+}
+
+async fn add_voter(NodeDirectory { raft, client, .. }: &NodeDirectory, member: u64) -> Result<(), ChangeError> {
+    if let Some(known) = find(raft, member) {
+        match client.let_vote(known.node, true).await {
+            // The state machine version does not support exclusions yet, so there is none to lift.
+            Err(ChangeError::Propose(ProposeError::NotYet { .. })) => {}
+            result => result?,
+        }
+    }
+    client.seat(member).await
+}
+
+/// A live member becomes a learner. A dead one is removed from the group, and its id is retired.
+async fn remove_voter(NodeDirectory { raft, client, cluster }: &NodeDirectory, member: u64, allow_fewer: bool) -> Result<()> {
+    let cluster = cluster.as_ref().ok_or_else(|| conflict("a standalone server is its own only voter"))?;
+    let Some(known) = find(raft, member) else {
+        // Completes an earlier removal that may have been interrupted.
+        return Ok(client.dismiss(member).await?);
+    };
+    let dead = is_dead(cluster, known.node).await;
+    let gossip = cluster.members.borrow().clone();
+    let (before, after) = voters::wanted_without(known.node, client, &raft.status().members, cluster.me, &gossip).map_err(unavailable)?;
+    if after < before && !allow_fewer {
+        let name = Names::read(&client.read_stale())?.node(known.node);
+        return Err(conflict(format_args!(
+            "no other node can replace node {name}: there would be {after} voters instead of {before}, which tolerate fewer \
+             failures; use --allow-fewer-voters to proceed"
+        )));
+    }
+    match client.let_vote(known.node, false).await {
+        // A dead member is removed regardless: it may be the one that blocks the upgrade to a version with exclusions.
+        Err(ChangeError::Propose(ProposeError::NotYet { .. })) if dead => {}
+        result => result?,
+    }
+    if dead {
+        return Ok(client.dismiss(member).await?);
+    }
+    let demoted = async {
+        while find(raft, member).is_some_and(|known| known.votes) {
+            tokio::time::sleep(DEMOTION_POLL_INTERVAL).await;
+        }
+    };
+    if tokio::time::timeout(DEMOTION_TIMEOUT, demoted).await.is_err() {
+        tracing::info!(member, "the member remains a voter until another node can replace it");
+    }
+    Ok(())
+}
+
+async fn is_dead(cluster: &Outlook, node: NodeId) -> bool {
+    if node == cluster.me.node {
+        return false;
+    }
+    let mut members = cluster.members.clone();
+    let discovered = members.wait_for(|members| members.0.contains_key(&node));
+    match tokio::time::timeout(DISCOVERY_TIMEOUT, discovered).await {
+        Ok(Ok(members)) => members.standing(node) == Standing::Dead,
+        Ok(Err(_)) | Err(_) => true,
+    }
+}

@@ -1,0 +1,38 @@
+//! The rebalance plan, one page of stripes at a time.
+
+use std::sync::Arc;
+
+use cairn_admin_api::api::rebalance::{DriveShare, RebalancePlan, RebalanceRequest};
+use cairn_core::{Clock, Drives, StripeId};
+use cairn_metadata::Client;
+use cairn_repair::{Meter, rebalance};
+
+use super::error::{Result, invalid};
+use crate::drives::names::Names;
+
+pub(super) async fn plan(
+    (client, drives, meter, clock): (Client, Arc<Drives>, Meter, Arc<dyn Clock>),
+    request: RebalanceRequest,
+) -> Result<RebalancePlan> {
+    let after = request.after.filter(|after| !after.is_empty()).map(|after| after.parse().map(StripeId));
+    let page = rebalance::plan(&client, &drives, after.transpose().map_err(invalid)?).await?;
+    let names = Names::read(&client.read_stale())?;
+    let shares = page.drives.iter().map(|(drive, share)| DriveShare {
+        id: drive.to_string(),
+        label: names.drive(*drive),
+        bytes: share.bytes,
+        incoming_bytes: share.gains,
+        outgoing_bytes: share.loses,
+        headroom_bytes: share.room_bytes,
+    });
+    let mut drives: Vec<_> = shares.collect();
+    drives.sort_by(|a, b| (a.label.len(), &a.label).cmp(&(b.label.len(), &b.label)));
+    Ok(RebalancePlan {
+        chunks: page.all.chunks,
+        chunks_moving: page.moving.chunks,
+        bytes_moving: page.moving.bytes,
+        bytes_per_second: meter.jobs().bytes_per_second(clock.elapsed()),
+        drives,
+        next: page.next.map(|next| next.to_string()),
+    })
+}

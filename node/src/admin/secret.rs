@@ -1,0 +1,181 @@
+//! Rotates the peer secret while the cluster runs.
+//!
+//! ```text
+//! all nodes respond -> one generates the secret -> all accept both -> no node has joined since -> all drop the old one
+//! ```
+//! The nodes can authenticate each other after every step, and repeating the request resumes an interrupted rotation. A node that
+//! was down must be given the new secret manually, because it cannot be distinguished from an attacker who has the old one.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use cairn_admin_api::Empty;
+use cairn_admin_api::api::node::{Node, find_node};
+use cairn_admin_api::api::secret::{NodeSecrets, RotateSecretRequest, SecretStatus};
+use cairn_cluster::CallError;
+use cairn_cluster::service::Declined;
+use cairn_core::NodeId;
+use futures::future::join_all;
+
+use super::error::{AdminError, Result, conflict};
+use super::node::NodeDirectory;
+use crate::config::peer_secrets::Fingerprint;
+use crate::peers::secret_manager::{self, Accepts, Ask};
+use crate::peers::view::Outlook;
+
+/// A node and its reply.
+struct NodeReply<'a> {
+    node: &'a Node,
+    result: Result<Accepts, CallError>,
+}
+
+pub(super) async fn get(directory: Arc<NodeDirectory>, _: Empty) -> Result<SecretStatus> {
+    let (cluster, nodes) = (cluster(&directory)?, directory.list().await?);
+    Ok(summarize(&broadcast(cluster, &Vec::from_iter(&nodes), &Ask::Look).await))
+}
+
+pub(super) async fn rotate(directory: Arc<NodeDirectory>, request: RotateSecretRequest) -> Result<SecretStatus> {
+    let (cluster, mut nodes) = (cluster(&directory)?, directory.list().await?);
+    let mut skipped = BTreeSet::new();
+    for name in &request.without {
+        let node = find_node(&nodes, name)?;
+        if node.is_alive() {
+            return Err(conflict(format_args!("node {} is alive and cannot be skipped", node.name())));
+        }
+        skipped.insert(node.id.clone());
+    }
+    let (next, accept) = next_secret(cluster, &included(&nodes, &skipped)).await?;
+    loop {
+        distribute(cluster, &included(&nodes, &skipped), next, &accept).await?;
+        // A node that has joined in the meantime, with an older token, knows only the old secret.
+        let current = directory.list().await.map_err(|error| incomplete(error.to_string()))?;
+        let joined = current.iter().any(|node| nodes.iter().all(|known| known.id != node.id));
+        nodes = current;
+        if !joined {
+            break;
+        }
+    }
+    let replies = broadcast(cluster, &included(&nodes, &skipped), &Ask::Keep(next)).await;
+    if let Some(failure) = first_failure(&replies) {
+        return Err(conflict(format_args!(
+            "every node has the new secret, but one still accepts the old one: {failure}. Run the command again"
+        )));
+    }
+    let mut status = summarize(&replies);
+    status.nodes.extend(nodes.iter().filter(|node| skipped.contains(&node.id)).map(|node| NodeSecrets {
+        node: node.id.clone(),
+        address: node.address.clone(),
+        fingerprints: Vec::new(),
+        problem: Some("skipped: when it is back, run `cairn secret renew` there".to_owned()),
+    }));
+    Ok(status)
+}
+
+fn cluster(directory: &NodeDirectory) -> Result<&Outlook> {
+    directory.cluster.as_ref().ok_or_else(|| conflict("a standalone server has no peer secret"))
+}
+
+fn included<'a>(nodes: &'a [Node], skipped: &BTreeSet<String>) -> Vec<&'a Node> {
+    nodes.iter().filter(|node| !skipped.contains(&node.id)).collect()
+}
+
+/// The secret of an interrupted rotation, or else a new one, with the request that makes a node accept it.
+async fn next_secret(cluster: &Outlook, nodes: &[&Node]) -> Result<(Fingerprint, Ask)> {
+    let replies = broadcast(cluster, nodes, &Ask::Look).await;
+    if let Some(failure) = first_failure(&replies) {
+        return Err(conflict(format_args!(
+            "nothing was changed, because a node is unavailable: {failure}. Start it, or skip it with --without and give it the new secret manually"
+        )));
+    }
+    if let Some(rotation) = rotation_in_progress(&replies) {
+        return Ok(rotation);
+    }
+    let current = common_secret(&replies).ok_or_else(concurrent_rotation)?;
+    let manager = cluster.doorkeeper.clone();
+    let started = tokio::task::spawn_blocking(move || manager.begin(current).map(|()| manager.accepts()));
+    let started = started.await?.map_err(conflict)?;
+    Ok((started.secrets[0], Ask::Take(started.newest.ok_or_else(concurrent_rotation)?)))
+}
+
+/// Makes the nodes accept the new secret in addition to the old one.
+async fn distribute(cluster: &Outlook, nodes: &[&Node], next: Fingerprint, accept: &Ask) -> Result<()> {
+    let replies = broadcast(cluster, nodes, &Ask::Look).await;
+    if let Some(failure) = first_failure(&replies) {
+        return Err(incomplete(failure));
+    }
+    // A node that has only the new secret needs nothing, and could not decrypt a request encrypted with the old one.
+    let is_done = |reply: &NodeReply<'_>| reply.result.as_ref().is_ok_and(|accepts| accepts.secrets == [next]);
+    let pending: Vec<&Node> = replies.iter().filter(|reply| !is_done(reply)).map(|reply| reply.node).collect();
+    let replies = broadcast(cluster, &pending, accept).await;
+    if let Some(failure) = first_failure(&replies) {
+        return Err(incomplete(failure));
+    }
+    let has_other = |accepts: &Accepts| accepts.secrets.first() != Some(&next);
+    if replies.iter().any(|reply| reply.result.as_ref().is_ok_and(has_other)) { Err(concurrent_rotation()) } else { Ok(()) }
+}
+
+async fn broadcast<'a>(cluster: &Outlook, nodes: &[&'a Node], request: &Ask) -> Vec<NodeReply<'a>> {
+    join_all(nodes.iter().map(async |node| {
+        let id = node.id.parse::<NodeId>().expect("the id was formatted from a NodeId");
+        let result = if id == cluster.me.node {
+            let (manager, request) = (cluster.doorkeeper.clone(), request.clone());
+            Ok(tokio::task::spawn_blocking(move || manager.act(request)).await.expect("writing the secrets file does not panic"))
+        } else {
+            secret_manager::ask(&cluster.pool, id, request).await
+        };
+        NodeReply { node, result }
+    }))
+    .await
+}
+
+fn summarize(replies: &[NodeReply<'_>]) -> SecretStatus {
+    let known: Vec<&Accepts> = replies.iter().filter_map(|reply| reply.result.as_ref().ok()).collect();
+    let converged = known.iter().all(|accepts| accepts.secrets.len() == 1 && accepts.secrets == known[0].secrets);
+    let nodes = replies.iter().map(|NodeReply { node, result }| {
+        let (fingerprints, problem) = match result {
+            Ok(accepts) => (accepts.secrets.iter().map(ToString::to_string).collect(), accepts.problem.clone()),
+            Err(error) => (Vec::new(), Some(error.to_string())),
+        };
+        NodeSecrets { node: node.id.clone(), address: node.address.clone(), fingerprints, problem }
+    });
+    SecretStatus { nodes: nodes.collect(), converged }
+}
+
+/// Of concurrent rotations, every node chooses the one with the lowest fingerprint.
+fn rotation_in_progress(replies: &[NodeReply<'_>]) -> Option<(Fingerprint, Ask)> {
+    let rotations = replies.iter().filter_map(|reply| {
+        let accepts = reply.result.as_ref().ok()?;
+        Some((*accepts.secrets.first()?, Ask::Take(accepts.newest.clone()?)))
+    });
+    rotations.min_by_key(|(secret, _)| *secret)
+}
+
+/// The secret, if every node accepts exactly the same one.
+fn common_secret(replies: &[NodeReply<'_>]) -> Option<Fingerprint> {
+    let mut all = replies.iter().map(|reply| match &reply.result {
+        Ok(accepts) if accepts.secrets.len() == 1 => Some(accepts.secrets[0]),
+        _ => None,
+    });
+    let first = all.next()??;
+    all.all(|other| other == Some(first)).then_some(first)
+}
+
+fn first_failure(replies: &[NodeReply<'_>]) -> Option<String> {
+    replies.iter().find_map(|NodeReply { node, result }| {
+        let reason = match result {
+            Ok(accepts) => accepts.problem.clone()?,
+            Err(CallError::Declined(_, Declined::NoMethod)) => "its release does not support rotation: upgrade it first".to_owned(),
+            Err(CallError::Refused(_, refusal)) => refusal.to_string(),
+            Err(_) => "it does not respond".to_owned(),
+        };
+        Some(format!("node {} ({}): {reason}", node.id, node.address.as_deref().unwrap_or("address unknown")))
+    })
+}
+
+fn concurrent_rotation() -> AdminError {
+    conflict("another rotation is in progress: run the command again")
+}
+
+fn incomplete(reason: String) -> AdminError {
+    conflict(format_args!("not every node has the new secret, so the old one remains valid: {reason}. Run the command again"))
+}

@@ -1,0 +1,148 @@
+//! Produces the cluster status.
+//!
+//! Every figure is counted: stripes by the repair daemon's reconciliation scan, drives by the ledgers, and copies of the log by the
+//! log itself. Only the repair coordinator has the results of the scan, so other nodes fetch the status from it.
+
+mod capacity;
+mod degraded;
+pub(super) mod engine;
+pub(super) mod nodes;
+pub(super) mod probe;
+pub mod quorum;
+mod report;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_admin_api::Empty;
+use cairn_admin_api::api::certificate::check_expiry;
+use cairn_admin_api::api::drive::EngineStats;
+use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
+use cairn_cluster::Standing;
+use cairn_core::{ChunkStore as _, Clock, DriveId, Drives};
+use cairn_iam::SecretCipher;
+use cairn_metadata::{Client, MetadataNode};
+use cairn_repair::{FaultQueue, Meter, Pace};
+
+use self::probe::{Probes};
+use self::report::Sources;
+pub(super) use self::report::drive_state;
+use super::AdminParts;
+use super::error::Result;
+use super::rpc::{self, RpcError};
+use crate::drives::local::OwnDrives;
+use crate::drives::names::Names;
+use crate::peers::view::Outlook;
+use crate::peers::certificates::Certificates;
+use crate::peers::rpc::STATUS;
+
+/// The timeout for a request to the repair coordinator.
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Produces the status, for the admin API and for metrics.
+#[derive(Debug)]
+pub struct StatusService {
+    /// The local Raft member.
+    pub node: MetadataNode,
+    /// The local drives.
+    pub own: Arc<OwnDrives>,
+    /// The clock.
+    pub clock: Arc<dyn Clock>,
+    /// The local TLS certificates.
+    pub certificates: Certificates,
+    /// The other nodes; `None` on a standalone server.
+    pub outlook: Option<Outlook>,
+    pub(super) client: Client,
+    pub(super) drives: Arc<Drives>,
+    sealer: SecretCipher,
+    meter: Meter,
+    pace: Arc<Pace>,
+    faults: Arc<FaultQueue>,
+}
+
+/// The status for an operator: corrected by probing the nodes, and with advice.
+pub(super) async fn get(service: Arc<StatusService>, _: Empty) -> Result<ClusterStatus> {
+    let cluster = service.outlook.as_ref();
+    let (status, probes) = futures::join!(service.cluster(), Probes::of_alive(cluster));
+    let mut status = status?;
+    probes.apply(&mut status);
+    for (drive, count) in service.own.damaged() {
+        probe::record_damage(&mut status, drive, count);
+    }
+    let certificates = status.nodes.iter().filter_map(|node| {
+        let is_local = cluster.is_none_or(|cluster| cluster.me.node.to_string() == node.id);
+        let expiry = if is_local { service.certificates.ends() } else { probes.get(node)?.as_ref().ok()?.certificates };
+        Some((node.name(), expiry.into()))
+    });
+    let (expired, expiring) = check_expiry(certificates, service.clock.wall());
+    status.advice.extend(expired.into_iter().chain(expiring));
+    status.advice.extend(undecryptable_keys_advice(status.undecryptable_access_keys));
+    Ok(status)
+}
+
+impl StatusService {
+    pub(super) fn new(parts: &AdminParts) -> Self {
+        Self {
+            node: parts.node.clone(),
+            own: parts.own.clone(),
+            clock: parts.clock.clone(),
+            certificates: parts.certificates.clone(),
+            outlook: parts.outlook.clone(),
+            client: parts.client.clone(),
+            drives: parts.drives.clone(),
+            sealer: parts.sealer.clone(),
+            meter: parts.meter.clone(),
+            pace: parts.pace.clone(),
+            faults: parts.faults.clone(),
+        }
+    }
+
+    /// The repair coordinator's status. If it does not respond, the local status, marked as not fully redundant.
+    pub async fn cluster(&self) -> Result<ClusterStatus> {
+        let Some((cluster, coordinator)) = rpc::remote_coordinator(&self.meter, self.outlook.as_ref()) else {
+            return self.local().await;
+        };
+        let liveness = cluster.members.borrow().standing(coordinator);
+        let response = match liveness {
+            Standing::Alive => rpc::call(&cluster.pool, coordinator, STATUS, &Empty {}, RPC_TIMEOUT).await,
+            Standing::Suspect | Standing::Dead => Err(RpcError::Unreachable),
+        };
+        let reason = match response {
+            Ok(status) => return Ok(status),
+            Err(error) => format!("the repair coordinator {coordinator} does not respond: {error}"),
+        };
+        let mut status = self.local().await?;
+        status.reasons.push(Names::read(&self.client.read_stale())?.in_text(&reason));
+        status.fully_redundant = false;
+        Ok(status)
+    }
+
+    /// The status from this node's own knowledge.
+    pub(super) async fn local(&self) -> Result<ClusterStatus> {
+        let view = self.client.read().await?;
+        let (metadata, nodes) = nodes::read(&view, &self.node.status(), self.outlook.as_ref())?;
+        let sources = Sources {
+            drives: &self.drives,
+            open: &self.own.opened(),
+            meter: &self.meter,
+            throttle: self.pace.throttle(),
+            now: self.clock.elapsed(),
+            faults_waiting: self.faults.waiting(),
+            metadata,
+            nodes,
+            wall: self.clock.wall(),
+        };
+        let mut status = report::build(&view, &sources)?;
+        status.undecryptable_access_keys = self.sealer.count_undecryptable(&view)?;
+        if let Some(read_only) = self.client.covered() {
+            status.fully_redundant = false;
+            status.reasons.insert(0, read_only.to_string());
+        }
+        Ok(status)
+    }
+
+    /// The engine statistics of the local drives.
+    pub fn engines(&self) -> Vec<(DriveId, EngineStats)> {
+        self.own.opened().iter().map(|drive| (drive.drive(), engine::stats(drive))).collect()
+    }
+}

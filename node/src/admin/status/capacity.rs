@@ -1,0 +1,97 @@
+//! The capacity part of the status: which drives are full or nearly full, and which jobs that blocks.
+
+use cairn_core::DriveId;
+use cairn_core::capacity;
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::{Row, RowError, RowSource};
+use cairn_admin_api::api::drive::{Drive, DriveState};
+use cairn_admin_api::api::repair::JobKind;
+use cairn_admin_api::api::status::{Capacity, ClusterStatus, DriveCapacity, Fullness};
+
+use super::report::Sources;
+
+
+/// Why a job does not progress.
+const NO_SPACE: &str = "too few drives have free space";
+
+/// How the journal and the operating system describe a lack of space.
+const NO_SPACE_ERRORS: [&str; 5] = ["disk full", "reserve are full", "no storage space", "No space left", "quota exceeded"];
+
+/// Whether a drive's error means that it ran out of space. `DriveHealth` carries the error only as text, also between nodes.
+pub(super) fn is_out_of_space(error: &str) -> bool {
+    NO_SPACE_ERRORS.iter().any(|text| error.contains(text))
+}
+
+/// Fills in the capacity, and marks the repair jobs that cannot progress for lack of space.
+pub(super) fn add(status: &mut ClusterStatus, rows: &impl RowSource, sources: &Sources<'_>) -> Result<(), RowError> {
+    let measure = |drive: &Drive| {
+        let health = sources.drives.get(drive.id.parse::<DriveId>().ok()?).ok()?.health();
+        let state = match health.fullness() {
+            capacity::Fullness::Normal => Fullness::Normal,
+            capacity::Fullness::NearlyFull => Fullness::NearlyFull,
+            capacity::Fullness::Full => Fullness::Full,
+        };
+        let (id, name, free_bytes) = (drive.id.clone(), drive.label.clone(), health.available_bytes);
+        Some(DriveCapacity { id, name, state, used_percent: health.used_percent()?, free_bytes })
+    };
+    let active = status.drives.iter().filter(|drive| drive.state == DriveState::Active && drive.problem.is_none());
+    let mut drives: Vec<DriveCapacity> = active.filter_map(measure).collect();
+    drives.sort_by_key(|drive| std::cmp::Reverse((drive.state, drive.used_percent)));
+
+    let name = |id: String| {
+        let node = status.nodes.iter().find(|node| node.id == id);
+        node.and_then(|node| node.address.clone()).unwrap_or(id)
+    };
+    let cluster = ClusterRow::get(rows, &())?;
+    let full_nodes: Vec<String> =
+        cluster.iter().flat_map(ClusterRow::full_nodes).map(|node| name(node.to_string())).collect();
+    let fullest = drives.first().map_or(Fullness::Normal, |drive| drive.state);
+    let with_space = drives.iter().filter(|drive| drive.state != Fullness::Full).count();
+    let standard = ProfileRow::get(rows, &ProfileId::STANDARD)?;
+    let data_refused = fullest == Fullness::Full && standard.is_some_and(|row| row.geometry.fit(with_space).is_none());
+
+    let is_blocked = |kind: JobKind| match kind {
+        JobKind::Collect => false,
+        JobKind::Rebuild | JobKind::Drain | JobKind::Rebalance => data_refused && with_space == 0,
+        JobKind::Recode | JobKind::Profile | JobKind::Compact | JobKind::Pack => data_refused,
+    };
+    for job in status.repair.jobs.iter_mut().filter(|job| job.chunks_left > 0 && is_blocked(job.kind)) {
+        (job.bytes_per_second, job.seconds_left) = (None, None);
+        job.blocked_by.get_or_insert_with(|| NO_SPACE.to_owned());
+    }
+    let state = if full_nodes.is_empty() { fullest } else { Fullness::Full };
+    status.capacity = Capacity { state, data_refused, full_nodes, drives };
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::capacity::Fullness;
+    use cairn_core::chunk_store::DriveHealth;
+    use cairn_core::units::{GIB, MIB};
+
+    use super::*;
+
+    #[test]
+    fn laptop_with_a_few_gib_free_is_not_nearly_full() {
+        let fullness = |total_bytes, available_bytes, allocated_bytes| {
+            let (writable, chunks, live_bytes, errors) = (Ok(()), 0, 0, 0);
+            DriveHealth { writable, chunks, live_bytes, allocated_bytes, available_bytes, total_bytes, errors }
+                .fullness()
+        };
+        assert_eq!(fullness(500 * GIB, 3 * GIB, 100 * MIB), Fullness::Normal);
+        assert_eq!(fullness(500 * GIB, 40 * GIB, 450 * GIB), Fullness::NearlyFull);
+        assert_eq!(fullness(500 * GIB, 60 * GIB, 430 * GIB), Fullness::Normal);
+        assert_eq!(fullness(500 * GIB, MIB, 0), Fullness::Full);
+        assert_eq!(fullness(0, 0, 0), Fullness::Normal, "a drive that does not respond is not full");
+    }
+
+    #[test]
+    fn lack_of_space_is_distinguished_from_other_errors() {
+        let full = cairn_journal::JournalError::Full { path: "log".into(), available_bytes: 0, required_bytes: 1 };
+        assert!(is_out_of_space(&full.to_string()));
+        assert!(is_out_of_space(&std::io::Error::from(rustix::io::Errno::NOSPC).to_string()));
+        assert!(!is_out_of_space(&std::io::Error::from(rustix::io::Errno::IO).to_string()));
+    }
+}

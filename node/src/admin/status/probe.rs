@@ -1,0 +1,134 @@
+//! Probes other nodes directly, to learn which of them respond now.
+//!
+//! Gossip is not enough: it reports a node as alive for seconds after it has died, and indefinitely if it is in a restart loop.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use cairn_cluster::greeting::Refusal;
+use cairn_cluster::{CallError, Standing};
+use cairn_core::{DriveId, NodeId};
+use futures::future::join_all;
+use cairn_admin_api::api::node::{Liveness, Node};
+use cairn_admin_api::api::status::ClusterStatus;
+
+use crate::peers::node_info::{self, Introduction, Whom};
+use crate::peers::view::Outlook;
+
+
+/// How long a node has to respond. Short enough for a report within three seconds.
+const TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// Why a node counts as down.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ProbeError {
+    /// Nothing responds at its address.
+    #[error("{0}")]
+    Unreachable(String),
+    /// A node with a different id responds at its address.
+    #[error("its address now belongs to node {0}")]
+    Replaced(NodeId),
+    /// The node responds, but cannot vote.
+    #[error("it responds, but has no usable log")]
+    NoLog,
+}
+
+impl From<CallError> for ProbeError {
+    fn from(error: CallError) -> Self {
+        Self::Unreachable(match error {
+            CallError::Refused(_, Refusal::WrongNode(other)) => return Self::Replaced(other),
+            CallError::Refused(_, refusal) => refusal.to_string(),
+            CallError::Unreachable(_, reason) | CallError::Lost(_, reason) => reason.to_string(),
+            CallError::Resting(..) => "the last connection attempt failed".to_owned(),
+            CallError::Late(..) | CallError::Crowded(_) => "the request timed out".to_owned(),
+            CallError::Unknown(_) => "it has sent no heartbeat since the reporting node started".to_owned(),
+            error @ (CallError::Declined(..) | CallError::TooLong(_)) => error.to_string(),
+        })
+    }
+}
+
+/// The responses of other nodes.
+#[derive(Debug, Default)]
+pub struct Probes(BTreeMap<NodeId, Result<Introduction, ProbeError>>);
+
+impl Probes {
+    /// Probes the nodes that gossip calls alive.
+    pub async fn of_alive(cluster: Option<&Outlook>) -> Self {
+        let Some(cluster) = cluster else { return Self::default() };
+        let members = cluster.members.borrow().clone();
+        let probes = members.with(Standing::Alive).map(|member| probe(cluster, member.node, None));
+        Self(join_all(probes).await.into_iter().collect())
+    }
+
+    /// Probes these nodes, at their last known address if gossip does not call them alive.
+    pub async fn of(cluster: &Outlook, nodes: &[Node]) -> Self {
+        let probes = nodes.iter().filter_map(|node| {
+            let id = node.id.parse().ok().filter(|id| *id != cluster.me.node)?;
+            let address = node.address.as_ref().filter(|_| !node.is_alive()).and_then(|address| address.parse().ok());
+            Some(probe(cluster, id, address))
+        });
+        Self(join_all(probes).await.into_iter().collect())
+    }
+
+    /// The result for a node; `None` if it was not probed.
+    pub fn get(&self, node: &Node) -> Option<&Result<Introduction, ProbeError>> {
+        self.0.get(&node.id.parse().ok()?)
+    }
+
+    /// Why a node cannot be part of a quorum; `None` if it can, or was not probed.
+    pub fn down_reason(&self, node: &Node) -> Option<ProbeError> {
+        match self.get(node)? {
+            Ok(response) => response.without_log.then_some(ProbeError::NoLog),
+            Err(error) => Some(error.clone()),
+        }
+    }
+
+    /// Corrects the liveness of the nodes and the figures derived from it, and adds the damage that the nodes report.
+    pub fn apply(&self, status: &mut ClusterStatus) {
+        let mut absent_voters = 0u8;
+        for node in &mut status.nodes {
+            let liveness = match self.get(node) {
+                Some(Ok(response)) if !response.ready => Liveness::NotReady,
+                Some(Err(_)) if node.is_alive() => Liveness::Unreachable,
+                _ => continue,
+            };
+            absent_voters = absent_voters.saturating_add(u8::from(node.is_voter && node.is_alive()));
+            node.liveness = liveness;
+        }
+        let metadata = &mut status.metadata;
+        let spent = absent_voters.min(metadata.survives_nodes);
+        metadata.survives_nodes -= spent;
+        metadata.survives_drives =
+            metadata.survives_drives.saturating_sub(spent.saturating_mul(metadata.copies.max(1)));
+        metadata.survives_zones = super::nodes::zones_survived(&status.nodes);
+        for (id, damaged) in self.0.values().flatten().flat_map(|response| &response.damaged) {
+            record_damage(status, *id, *damaged);
+        }
+    }
+}
+
+/// Records how many damaged chunks a drive's node reports for it.
+pub(super) fn record_damage(status: &mut ClusterStatus, drive: DriveId, count: u64) {
+    let id = drive.to_string();
+    if let Some(drive) = status.drives.iter_mut().find(|drive| drive.id == id) {
+        drive.damaged_chunks = count;
+    }
+}
+
+async fn probe(
+    cluster: &Outlook,
+    node: NodeId,
+    address: Option<SocketAddr>,
+) -> (NodeId, Result<Introduction, ProbeError>) {
+    let target = address.map_or(Whom::from(node), Whom::from);
+    let result = match node_info::ask_within(&cluster.pool, target, TIMEOUT).await {
+        // A node lists itself first.
+        Ok(response) => match response.nodes.first().map(|first| first.node) {
+            Some(other) if other != node => Err(ProbeError::Replaced(other)),
+            _ => Ok(response),
+        },
+        Err(error) => Err(error.into()),
+    };
+    (node, result)
+}

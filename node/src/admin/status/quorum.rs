@@ -1,0 +1,196 @@
+//! The report that a node gives from its local state when it has no quorum: which voters are down, how many are required, and what
+//! to do. It replaces the responses to `status`, `nodes` and `raft`.
+
+use std::time::Duration;
+
+use cairn_core::{Clock, Drives};
+use cairn_metadata::MetadataNode;
+use cairn_repair::Meter;
+use cairn_state_machine::RowError;
+use bytes::Bytes;
+use cairn_admin_api::api::raft::{RaftRole, RaftStatus};
+use cairn_admin_api::api::node::{Liveness, Node};
+use cairn_admin_api::api::quorum::{NoQuorumReport, Quorum};
+use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::{ApiError, ErrorCode};
+
+use super::probe::{ProbeError, Probes};
+use super::report::{self, Sources};
+use super::{StatusService, nodes};
+use crate::admin::raft;
+use crate::drives::local::OwnDrives;
+use crate::peers::view::Outlook;
+
+
+/// How long a read may take before the other voters are probed. With a quorum it takes milliseconds.
+const PROBE_AFTER: Duration = Duration::from_millis(250);
+
+/// The earliest time at which a lost quorum is reported. A voter that has just returned may still fail a probe.
+const REPORT_AFTER: Duration = Duration::from_secs(1);
+
+/// The body of the no-quorum report, or `None` if this node has a quorum.
+pub(in crate::admin) async fn report_if_lost(service: &StatusService) -> Option<Bytes> {
+    let StatusService { node, outlook, drives, own, clock, client, .. } = service;
+    let local = LocalState { node, outlook: outlook.as_ref()?, drives, own, clock: &**clock, ready: true };
+    let lost = async {
+        let earliest = tokio::time::sleep(REPORT_AFTER);
+        tokio::time::sleep(PROBE_AFTER).await;
+        let report = local.report().await;
+        earliest.await;
+        match report {
+            // A majority is reachable, so an election is probably in progress: the read decides.
+            Ok(report) if !report.quorum.is_lost() => std::future::pending().await,
+            report => report,
+        }
+    };
+    let read = tokio::select! {
+        biased;
+        read = client.read() => read.map(drop).map_err(|_| None),
+        report = lost => Err(Some(report)),
+    };
+    let report = match read.err()? {
+        Some(report) => report,
+        None => local.report().await,
+    };
+    Some(report_body(report))
+}
+
+/// The body of a 503 response that reports a lost quorum.
+pub fn report_body(report: Result<NoQuorumReport, RowError>) -> Bytes {
+    let body = match report {
+        Ok(report) => serde_json::to_vec_pretty(&report),
+        Err(error) => {
+            let message = format!("no quorum, and the local metadata cannot be read: {error}");
+            serde_json::to_vec_pretty(&ApiError::unavailable(message))
+        }
+    };
+    body.expect("the report has a JSON form").into()
+}
+
+/// The parts of a node that work without a quorum.
+#[derive(Debug, Clone, Copy)]
+pub struct LocalState<'a> {
+    /// Its log and rows.
+    pub node: &'a MetadataNode,
+    /// Its connections to the other nodes.
+    pub outlook: &'a Outlook,
+    /// The drives that it has connected to so far.
+    pub drives: &'a Drives,
+    /// Its own drives.
+    pub own: &'a OwnDrives,
+    /// Time.
+    pub clock: &'a dyn Clock,
+    /// Whether it has finished starting.
+    pub ready: bool,
+}
+
+impl LocalState<'_> {
+    /// Probes the other nodes and reports. The caller decides whether there is a quorum after all.
+    pub async fn report(self) -> Result<NoQuorumReport, RowError> {
+        let mut status = self.stale_status()?;
+        let probes = Probes::of(self.outlook, &status.nodes).await;
+        probes.apply(&mut status);
+        let ClusterStatus { mut nodes, mut drives, metadata, .. } = status;
+        let me = self.outlook.me.node.to_string();
+        for node in &mut nodes {
+            node.is_leader = false;
+            if node.id == me && !self.ready {
+                node.liveness = Liveness::NotReady;
+            }
+            // What is known about the drives of other nodes is only whether their node responds.
+            for drive in drives.iter_mut().filter(|drive| drive.node == node.id && node.id != me) {
+                let is_down = probes.get(node).is_some_and(Result::is_err);
+                drive.problem = is_down.then(|| format!("node {} is unreachable", node.name()));
+                drive.available_bytes = None;
+drive.out_of_space = false;
+            }
+        }
+        let voters = nodes.iter().filter(|node| node.is_voter);
+        let down: Vec<_> = voters.clone().filter_map(|node| Some((node, probes.down_reason(node)?))).collect();
+        let is_wiped = |error: &ProbeError| matches!(error, ProbeError::Replaced(other) if nodes.iter().all(|node| node.id != other.to_string()));
+        let reason = |(node, error): &(&Node, ProbeError)| match is_wiped(error) {
+            true => format!("{} now runs a new node with empty drives, which has no vote", node.name()),
+            false => format!("{} is down: {error}", node.name()),
+        };
+        let quorum = Quorum {
+            voters: metadata.voters,
+            reachable: voters.count() - down.len(),
+            required: metadata.voters / 2 + 1,
+            down: down.iter().map(|(node, _)| node.name().to_owned()).collect(),
+        };
+        let name = self.outlook.profile.address;
+        let list = if down.is_empty() { String::new() } else { format!("; down: {}", quorum.down.join(", ")) };
+        let without_log = down.iter().filter(|(_, error)| *error == ProbeError::NoLog);
+        let mut advice: Vec<String> = without_log.map(|(node, _)| check_drives(node)).collect();
+        advice.extend(remedies(&quorum, down.iter().any(|(_, error)| is_wiped(error))));
+        Ok(NoQuorumReport {
+            code: ErrorCode::NoQuorum,
+message: format!("no quorum: {}{list}; run `cairn status`", quorum.summary()),
+            stale: format!(
+                "This report is from the local state of node {name} at log index {} and may be stale.",
+                metadata.applied_index
+            ),
+            reasons: down.iter().map(reason).collect(),
+            remedies: advice,
+            raft: without_leader(raft::status(self.node)),
+            quorum,
+            nodes,
+            drives,
+        })
+    }
+
+    /// A status from the local rows. Only its nodes, drives and metadata mean anything.
+    fn stale_status(&self) -> Result<ClusterStatus, RowError> {
+        let rows = self.node.local_rows();
+        let (metadata, nodes) = nodes::read(&rows, &self.node.status(), Some(self.outlook))?;
+        let sources = Sources {
+            drives: self.drives,
+            open: &self.own.opened(),
+            meter: &Meter::default(),
+            throttle: Default::default(),
+            now: self.clock.elapsed(),
+            faults_waiting: 0,
+            metadata,
+            nodes,
+            wall: self.clock.wall(),
+        };
+        report::build(&rows, &sources)
+    }
+}
+
+/// A node keeps naming the last leader after the quorum is lost.
+fn without_leader(mut status: RaftStatus) -> RaftStatus {
+    status.leader = None;
+    for member in status.members.iter_mut().filter(|member| member.role == RaftRole::Leader) {
+        member.role = RaftRole::Voter;
+    }
+    status
+}
+
+fn check_drives(node: &Node) -> String {
+    format!(
+        "Unless {} has only just started, check whether one of its drives is missing or unmounted (`findmnt`). Mount it and restart the node.",
+        node.name()
+    )
+}
+
+fn remedies(quorum: &Quorum, any_wiped: bool) -> Vec<String> {
+    let mut remedies = vec![match quorum.is_lost() {
+        true => format!(
+            "Start at least {} of the voters that are down, or restore the network to them. Service then resumes by itself.",
+            quorum.required - quorum.reachable
+        ),
+        false => "Read the logs of the voters: they may be unable to reach each other or to write to their drives."
+            .to_owned(),
+    }];
+    if any_wiped {
+        remedies.push(
+            "A node with empty drives cannot be admitted without a quorum, so waiting does not help. Mount its original disks and restart it."
+                .to_owned(),
+        );
+    }
+    remedies.push(
+        "If machines or disks are gone for good, see \"No quorum\" in docs/operations/troubleshooting.md.".to_owned(),
+    );
+    remedies
+}

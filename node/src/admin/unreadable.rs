@@ -1,0 +1,134 @@
+//! Lists the object versions that cannot be read.
+//!
+//! Only the repair coordinator knows which chunks are unavailable, so other nodes forward the request to it. Each page is scanned
+//! from the current metadata; no state is kept between pages.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_admin_api::api::unreadable::{UnreadablePage, UnreadableRequest, UnreadableVersion};
+use cairn_core::{BucketId, Clock};
+use cairn_metadata::{Client, View};
+use cairn_repair::exposure::walk::{Seen, Walk};
+use cairn_repair::{Away, Meter, Standing};
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::{Row, RowError};
+
+use super::error::{Result, invalid, unavailable};
+use super::rpc::{self, RpcError};
+use super::{AdminParts, bucket};
+use crate::format::timestamp;
+use crate::peers::view::Outlook;
+use crate::peers::rpc::UNREADABLE;
+
+/// The most versions on a page.
+const PAGE_MAX: usize = 1000;
+
+/// The longest scan for one page.
+const PAGE_TIME: Duration = Duration::from_secs(1);
+
+/// The number of row lookups between checks of the clock.
+const STEP_LOOKUPS: usize = 2048;
+
+/// The timeout for a request to the repair coordinator.
+const RPC_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The dependencies of the listing.
+#[derive(Debug)]
+pub(super) struct UnreadableScanner {
+    client: Client,
+    meter: Meter,
+    clock: Arc<dyn Clock>,
+    cluster: Option<Outlook>,
+}
+
+pub(super) async fn list(scanner: Arc<UnreadableScanner>, request: UnreadableRequest) -> Result<UnreadablePage> {
+    let Some((cluster, coordinator)) = rpc::remote_coordinator(&scanner.meter, scanner.cluster.as_ref()) else {
+        return scanner.scan(request).await;
+    };
+    rpc::call(&cluster.pool, coordinator, UNREADABLE, &request, RPC_TIMEOUT).await.map_err(|error| match error {
+        RpcError::Remote(error) => error,
+        error => unavailable(format_args!("the repair coordinator does not respond: {error}")),
+    })
+}
+
+impl UnreadableScanner {
+    pub(super) fn new(parts: &AdminParts) -> Self {
+        let AdminParts { client, meter, clock, outlook, .. } = parts;
+        Self { client: client.clone(), meter: meter.clone(), clock: clock.clone(), cluster: outlook.clone() }
+    }
+
+    /// Scans one page on this node.
+    pub(super) async fn scan(&self, request: UnreadableRequest) -> Result<UnreadablePage> {
+        if self.meter.redundancy().as_of_index.is_none() {
+            return Err(unavailable("the redundancy check has not finished: try again"));
+        }
+        let view = self.client.read().await?;
+        let non_empty = |value: Option<String>| value.filter(|value| !value.is_empty());
+        let walk = match (non_empty(request.after), non_empty(request.bucket)) {
+            (Some(after), _) => after.parse().map_err(|_| invalid(format_args!("after: invalid cursor {after}")))?,
+            (None, Some(name)) => Walk::over(Some(bucket::find(&view, &name)?.0)),
+            (None, None) => Walk::over(None),
+        };
+        let (unavailable, clock) = (self.meter.away(), self.clock.clone());
+        // Reading rows may block on files.
+        Ok(tokio::task::spawn_blocking(move || page(&view, &unavailable, walk, &*clock)).await??)
+    }
+}
+
+fn page(view: &View, unavailable: &Away, mut walk: Walk, clock: &dyn Clock) -> Result<UnreadablePage, RowError> {
+    let mut page = UnreadablePage { index: view.index().0, truncated: unavailable.is_cut_short(), ..UnreadablePage::default() };
+    if unavailable.is_nothing() {
+        return Ok(page);
+    }
+    let (started, mut last_bucket) = (clock.elapsed(), None);
+    loop {
+        let mut failure = None;
+        let finished = walk.step(view, unavailable, STEP_LOOKUPS, &mut |entry| {
+            if entry.standing.is_readable() {
+                return ControlFlow::Continue(());
+            }
+            match bucket_name(view, &mut last_bucket, entry.bucket) {
+                Ok(bucket) => page.versions.push(describe(&entry, bucket)),
+                Err(error) => failure = Some(error),
+            }
+            let stop = failure.is_some() || page.versions.len() == PAGE_MAX;
+            if stop { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        if let Some(error) = failure {
+            return Err(error);
+        }
+        if finished {
+            return Ok(page);
+        }
+        if page.versions.len() == PAGE_MAX || clock.elapsed().since(started) >= PAGE_TIME {
+            page.next = Some(walk.to_string());
+            return Ok(page);
+        }
+    }
+}
+
+/// The walk visits buckets in order, so caching the last name is enough.
+fn bucket_name(view: &View, last: &mut Option<(BucketId, String)>, id: BucketId) -> Result<String, RowError> {
+    if let Some((cached, name)) = last
+        && *cached == id
+    {
+        return Ok(name.clone());
+    }
+    let name = BucketRow::get(view, &id)?.map_or_else(|| id.to_string(), |row| row.name.to_string());
+    *last = Some((id, name.clone()));
+    Ok(name)
+}
+
+fn describe(entry: &Seen<'_>, bucket: String) -> UnreadableVersion {
+    UnreadableVersion {
+        bucket,
+        key: entry.key.as_str().to_owned(),
+        version: cairn_objects::format_version_id(entry.version.version, entry.version.null),
+        latest: entry.newest,
+        bytes: entry.bytes,
+        modified: timestamp(entry.version.modified),
+        reason: if entry.standing == Standing::Lost { "lost" } else { "unreachable" }.to_owned(),
+    }
+}

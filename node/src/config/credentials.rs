@@ -1,0 +1,165 @@
+//! The root key. It is generated at the first start, stored encrypted in the log, and written to `credentials.json` for
+//! the operator. The key in the log takes precedence; the file is used only when the log has none that can be
+//! decrypted.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use cairn_core::Entropy;
+use serde::{Deserialize, Serialize};
+
+use crate::config::key_files;
+
+/// An access key and its secret key. `Debug` omits the secret key.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Credentials {
+    pub access_key: String,
+    pub secret_key: String,
+}
+
+impl std::fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Credentials").field("access_key", &self.access_key).finish_non_exhaustive()
+    }
+}
+
+/// The root key cannot be loaded or saved.
+#[derive(Debug, thiserror::Error)]
+pub enum CredentialsError {
+    /// Only one of the two environment variables is set.
+    #[error("set both CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY, or neither")]
+    Half,
+    /// A key has an invalid length or character.
+    #[error("{name} must have {least} to 128 letters, digits or any of -_.+/=")]
+    Unfit {
+        name: &'static str,
+        /// The minimum length.
+        least: usize,
+    },
+    /// The file cannot be read or written.
+    #[error("{path}: {source}")]
+    File { path: PathBuf, source: io::Error },
+    /// The file's contents are invalid.
+    #[error("{path} is not a credentials file: {what}")]
+    Malformed { path: PathBuf, what: String },
+}
+
+const LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
+
+impl Credentials {
+    /// The path of the file in a state directory.
+    pub fn path_in(dir: &Path) -> PathBuf {
+        dir.join("credentials.json")
+    }
+
+    /// Generates an access key of 100 random bits and a secret key of 200.
+    pub fn draw(entropy: &dyn Entropy) -> Self {
+        let text = |length: usize| {
+            let mut bytes = vec![0; length];
+            entropy.fill(&mut bytes);
+            // The alphabet has 32 characters, so five bits of each byte select one without bias.
+            bytes.into_iter().map(|byte| char::from(LETTERS[usize::from(byte & 31)])).collect::<String>()
+        };
+        Self { access_key: text(20), secret_key: text(40) }
+    }
+
+    /// The root key from the environment, if it is set.
+    pub fn from_environment() -> Result<Option<Self>, CredentialsError> {
+        let set = |name| std::env::var(name).ok().filter(|value: &String| !value.is_empty());
+        match (set("CAIRN_ROOT_ACCESS_KEY"), set("CAIRN_ROOT_SECRET_KEY")) {
+            (None, None) => Ok(None),
+            (Some(access_key), Some(secret_key)) => Self { access_key, secret_key }.checked().map(Some),
+            _ => Err(CredentialsError::Half),
+        }
+    }
+
+    fn checked(self) -> Result<Self, CredentialsError> {
+        let fits = |text: &str, least: usize| {
+            (least..=128).contains(&text.len())
+                && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.+/=".contains(&b))
+        };
+        if !fits(&self.access_key, 3) || self.access_key.contains('/') {
+            return Err(CredentialsError::Unfit { name: "CAIRN_ROOT_ACCESS_KEY", least: 3 });
+        }
+        if !fits(&self.secret_key, 8) {
+            return Err(CredentialsError::Unfit { name: "CAIRN_ROOT_SECRET_KEY", least: 8 });
+        }
+        Ok(self)
+    }
+
+    /// Reads the file in a state directory, if it exists.
+    pub fn read(dir: &Path) -> Result<Option<Self>, CredentialsError> {
+        let path = Self::path_in(dir);
+        let text = match fs::read(&path) {
+            Ok(text) => text,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(source) => return Err(CredentialsError::File { path, source }),
+        };
+        serde_json::from_slice(&text)
+            .map(Some)
+            .map_err(|error| CredentialsError::Malformed { path, what: error.to_string() })
+    }
+
+    /// The key in a state directory, if there is a usable one. A damaged file does not prevent a start, which rewrites
+    /// it.
+    pub fn saved_in(dir: &Path) -> Option<Self> {
+        Self::read(dir).and_then(|key| key.map(Self::checked).transpose()).unwrap_or_else(|error| {
+            tracing::warn!(%error, "ignoring the saved root key");
+            None
+        })
+    }
+
+    /// Writes the file atomically, with mode 0600.
+    pub fn write(&self, dir: &Path) -> Result<(), CredentialsError> {
+        let path = Self::path_in(dir);
+        let beside = dir.join(".credentials.json.new");
+        let written = || -> io::Result<()> {
+            let mut text = serde_json::to_vec_pretty(self)?;
+            text.push(b'\n');
+            key_files::write_temporary(&beside, &text)?;
+            fs::rename(&beside, &path)?;
+            key_files::sync_parent(&path)
+        };
+        written().map_err(|source| CredentialsError::File { path: path.clone(), source })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use cairn_core::entropy::SystemEntropy;
+
+    use super::*;
+
+    #[test]
+    fn generated_keys_differ_and_round_trip_through_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(Credentials::read(dir.path()).unwrap(), None);
+        let drawn = Credentials::draw(&SystemEntropy);
+        assert_ne!(drawn, Credentials::draw(&SystemEntropy));
+        assert_eq!((drawn.access_key.len(), drawn.secret_key.len()), (20, 40));
+        drawn.write(dir.path()).unwrap();
+        assert_eq!(Credentials::read(dir.path()).unwrap(), Some(drawn.clone()));
+        let mode = fs::metadata(Credentials::path_in(dir.path())).unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o600);
+        assert!(!format!("{drawn:?}").contains(&drawn.secret_key), "Debug must not show the secret key");
+    }
+
+    #[test]
+    fn malformed_file_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(Credentials::path_in(dir.path()), b"{}").unwrap();
+        assert!(matches!(Credentials::read(dir.path()), Err(CredentialsError::Malformed { .. })));
+    }
+
+    #[test]
+    fn invalid_keys_are_refused() {
+        let key = |access: &str, secret: &str| Credentials { access_key: access.into(), secret_key: secret.into() };
+        assert!(key("abc", "12345678").checked().is_ok());
+        for unfit in [key("ab", "12345678"), key("a/b", "12345678"), key("abc", "1234567"), key("abc", "1234 5678")] {
+            assert!(unfit.checked().is_err());
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! The file of master keys, with which the gateway encrypts the data keys of objects. It must not be stored on a data drive.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use cairn_core::Entropy;
+use cairn_objects::{MasterKeys, MasterKeysError};
+use zeroize::Zeroizing;
+
+use crate::config::key_files::{self, InsideDrive};
+
+const BYTES_MAX: u64 = 1 << 20;
+
+const HEAD: &str = "# Cairn master keys: one name and 32 bytes in Base64 per line. The first key encrypts new objects; all keys decrypt.\n\
+                    # Encrypted objects are lost without this file. Keep a backup, away from the data drives.\n";
+
+/// The master key file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum KeyFileError {
+    /// An I/O error.
+    #[error("{path}: {source}", path = path.display())]
+    File { path: PathBuf, source: io::Error },
+    /// The contents are invalid.
+    #[error("{path} is not a valid master key file: {source}", path = path.display())]
+    Malformed { path: PathBuf, source: MasterKeysError },
+    /// The file is stored on a data drive.
+    #[error(transparent)]
+    OnDrive(#[from] InsideDrive),
+}
+
+/// The path that `cairn dev` uses in its state directory.
+pub fn path_in(dir: &Path) -> PathBuf {
+    dir.join("master.keys")
+}
+
+/// Reads the file, which must be outside `drives`. Without a path there are no keys.
+pub fn read(path: Option<&Path>, drives: &[PathBuf]) -> Result<MasterKeys, KeyFileError> {
+    let Some(path) = path else { return Ok(MasterKeys::default()) };
+    let failed = |source| KeyFileError::File { path: path.to_owned(), source };
+    let real = path.canonicalize().map_err(failed)?;
+    key_files::require_outside_drives(path, drives)?;
+    if fs::metadata(&real).map_err(failed)?.len() > BYTES_MAX {
+        return Err(failed(io::Error::other("the file is too large")));
+    }
+    let text = Zeroizing::new(fs::read_to_string(&real).map_err(failed)?);
+    MasterKeys::parse(&text).map_err(|source| KeyFileError::Malformed { path: path.to_owned(), source })
+}
+
+/// Creates the file with a random key unless it exists, atomically and with mode 0600.
+///
+/// The key's name is random too. Objects refer to keys by name, so if a lost file is found after a new one was created,
+/// the two can be merged.
+pub fn settle(dir: &Path, entropy: &dyn Entropy) -> Result<PathBuf, KeyFileError> {
+    let path = path_in(dir);
+    match path.symlink_metadata() {
+        // This includes a dangling link, which `read` reports.
+        Ok(_) => return Ok(path),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(source) => return Err(KeyFileError::File { path, source }),
+    }
+    let name = format!("key-{:08x}", entropy.next_u64() >> 32);
+    let beside = dir.join(".master.keys.new");
+    let written = || -> io::Result<()> {
+        let text = Zeroizing::new([HEAD, &MasterKeys::generate_line(&name, entropy)].concat());
+        key_files::write_temporary(&beside, text.as_bytes())?;
+        fs::rename(&beside, &path)?;
+        // The directory entry must be durable before anything is encrypted with the key.
+        key_files::sync_parent(&path)
+    };
+    match written() {
+        Ok(()) => Ok(path),
+        Err(source) => Err(KeyFileError::File { path, source }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use cairn_core::entropy::SystemEntropy;
+
+    use super::*;
+
+    #[test]
+    fn key_is_generated_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = settle(dir.path(), &SystemEntropy).unwrap();
+        let text = fs::read(&path).unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert!(read(Some(&path), &[]).unwrap().first().unwrap().name.starts_with("key-"));
+        assert_eq!(settle(dir.path(), &SystemEntropy).unwrap(), path);
+        assert_eq!(fs::read(&path).unwrap(), text, "an existing key must not be replaced");
+        assert!(read(None, &[]).unwrap().first().is_none());
+    }
+
+    #[test]
+    fn keys_of_two_files_can_be_merged() {
+        let [lost, anew] = [(); 2].map(|()| {
+            let dir = tempfile::tempdir().unwrap();
+            fs::read_to_string(settle(dir.path(), &SystemEntropy).unwrap()).unwrap()
+        });
+        MasterKeys::parse(&format!("{anew}{lost}")).unwrap();
+    }
+
+    #[test]
+    fn dangling_link_is_not_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink(dir.path().join("away"), path_in(dir.path())).unwrap();
+        let path = settle(dir.path(), &SystemEntropy).unwrap();
+        assert!(matches!(read(Some(&path), &[]), Err(KeyFileError::File { .. })));
+    }
+
+    #[test]
+    fn missing_or_malformed_file_or_one_on_a_drive_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let drive = dir.path().join("drive-1");
+        fs::create_dir(&drive).unwrap();
+        let on_drive = settle(&drive, &SystemEntropy).unwrap();
+        let drives = [dir.path().join("drive-2"), drive];
+        assert!(matches!(read(Some(&on_drive), &drives), Err(KeyFileError::OnDrive(_))));
+        assert!(read(Some(&on_drive), &drives[..1]).is_ok());
+        let none = dir.path().join("none");
+        assert!(matches!(read(Some(&none), &drives), Err(KeyFileError::File { .. })));
+        fs::write(&none, "key-1 no key\n").unwrap();
+        assert!(matches!(read(Some(&none), &drives), Err(KeyFileError::Malformed { .. })));
+    }
+}

@@ -1,0 +1,176 @@
+//! Mutual TLS between nodes: flags, configuration and reloading of replaced certificate files.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use cairn_cluster::Network;
+use cairn_cluster::network::tcp::TcpNetwork;
+use cairn_cluster::network::tls::{Papers, TlsNetwork};
+use cairn_gateway::tls::{TlsError, TlsFiles, authorities, keep, provider};
+use clap::Args;
+use rustls::RootCertStore;
+use serde::{Deserialize, Serialize};
+
+/// The flags for TLS between nodes.
+#[derive(Debug, Clone, Default, Args)]
+pub struct NodeTlsArgs {
+    /// Require TLS between nodes, with this certificate (PEM). Host names are not checked, so all nodes may share one.
+    #[arg(long, value_name = "FILE", env = "CAIRN_NODE_CERT", requires = "node_key", requires = "node_ca")]
+    pub node_cert: Option<PathBuf>,
+    /// Private key of --node-cert (PEM).
+    #[arg(long, value_name = "FILE", env = "CAIRN_NODE_KEY", requires = "node_cert")]
+    pub node_key: Option<PathBuf>,
+    /// CA certificate that signs the certificates of all nodes (PEM). Use a CA dedicated to this cluster.
+    #[arg(long, value_name = "FILE", env = "CAIRN_NODE_CA", requires = "node_cert")]
+    pub node_ca: Option<PathBuf>,
+}
+
+/// The `[node_tls]` table of `node.toml`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NodeTlsConfig {
+    /// This node's certificate chain.
+    pub certificate: PathBuf,
+    /// The private key.
+    pub key: PathBuf,
+    /// The trusted CA certificates.
+    pub authorities: PathBuf,
+    /// Also communicate with nodes that have no TLS. Set this only while a cluster migrates to or from TLS.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_plaintext: bool,
+}
+
+impl NodeTlsArgs {
+    /// The configuration, if the flags are set. Paths are made absolute because they are written to a file.
+    pub fn config(&self) -> std::io::Result<Option<NodeTlsConfig>> {
+        let (Some(certificate), Some(key), Some(authorities)) = (&self.node_cert, &self.node_key, &self.node_ca) else {
+            return Ok(None);
+        };
+        Ok(Some(NodeTlsConfig {
+            certificate: std::path::absolute(certificate)?,
+            key: std::path::absolute(key)?,
+            authorities: std::path::absolute(authorities)?,
+            allow_plaintext: false,
+        }))
+    }
+}
+
+impl NodeTlsConfig {
+    /// Resolves relative paths against `dir`.
+    pub fn below(self, dir: &Path) -> Self {
+        Self {
+            certificate: dir.join(self.certificate),
+            key: dir.join(self.key),
+            authorities: dir.join(self.authorities),
+            ..self
+        }
+    }
+
+    /// Loads the files.
+    pub fn open(&self) -> Result<Arc<NodeTls>, TlsError> {
+        let (papers, seen) = self.read()?;
+        let network = Arc::new(TlsNetwork::over(TcpNetwork::shared(), papers, self.allow_plaintext));
+        Ok(Arc::new(NodeTls { config: self.clone(), network, seen: Mutex::new(seen) }))
+    }
+
+    fn read(&self) -> Result<(Papers, Seen), TlsError> {
+        let (roots, provider) = (authorities(&self.authorities)?, provider());
+        let files = TlsFiles { certificate: self.certificate.clone(), key: self.key.clone() };
+        let certificate = files.read(&provider)?;
+        let papers = Papers::new(certificate.certified, Arc::new(roots.clone()), provider);
+        let papers = papers.map_err(|error| TlsError::Malformed {
+            path: self.certificate.clone(),
+            what: format!("other nodes would reject this certificate: {error}"),
+        })?;
+        let papers = papers.valid_until(certificate.valid_until);
+        Ok((papers, Seen { certificate: certificate.hash, roots }))
+    }
+}
+
+/// The network for a short-lived command. Certificates are not reloaded.
+pub fn way(config: Option<&NodeTlsConfig>) -> Result<Arc<dyn Network>, TlsError> {
+    config.map_or_else(|| Ok(TcpNetwork::shared()), |config| Ok(config.open()?.network()))
+}
+
+/// What was last loaded, to detect changes.
+#[derive(Debug)]
+struct Seen {
+    certificate: [u8; 32],
+    roots: RootCertStore,
+}
+
+/// A TLS network and the files that configure it.
+#[derive(Debug)]
+pub struct NodeTls {
+    config: NodeTlsConfig,
+    network: Arc<TlsNetwork>,
+    seen: Mutex<Seen>,
+}
+
+impl NodeTls {
+    pub fn network(&self) -> Arc<dyn Network> {
+        self.network.clone()
+    }
+
+    /// Reloads the files and returns whether they had changed.
+    pub fn renew(&self) -> Result<bool, TlsError> {
+        let (papers, found) = self.config.read()?;
+        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let news = found.certificate != seen.certificate || found.roots.roots != seen.roots.roots;
+        if news {
+            self.network.renew(papers);
+            *seen = found;
+        }
+        Ok(news)
+    }
+
+    /// Reloads the files periodically. Never returns.
+    pub async fn keep(self: Arc<Self>) {
+        keep(&self.config.certificate, || self.renew()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt;
+
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+
+    use super::*;
+
+    /// Writes a CA and a certificate, signed by that CA if `own` is set and by an unrelated one otherwise.
+    fn certify(config: &NodeTlsConfig, own: bool) {
+        let draw = || {
+            let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::new(Vec::new()).unwrap());
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            (params.self_signed(&key).unwrap().pem(), Issuer::new(params, key))
+        };
+        let ((text, authority), (_, stranger), key) = (draw(), draw(), KeyPair::generate().unwrap());
+        let params = CertificateParams::new(vec!["nodes".to_owned()]).unwrap();
+        let certificate = params.signed_by(&key, if own { &authority } else { &stranger }).unwrap();
+        fs::write(&config.authorities, text).unwrap();
+        fs::write(&config.certificate, certificate.pem()).unwrap();
+        fs::write(&config.key, key.serialize_pem()).unwrap();
+        fs::set_permissions(&config.key, fs::Permissions::from_mode(0o600)).unwrap();
+    }
+
+    #[test]
+    fn replaced_files_are_reloaded_only_if_valid() {
+        let home = tempfile::tempdir().unwrap();
+        let paths = ["ca.crt", "node.crt", "node.key"].map(PathBuf::from);
+        let [authorities, certificate, key] = paths;
+        let config = NodeTlsConfig { certificate, key, authorities, allow_plaintext: false }.below(home.path());
+        assert!(matches!(config.open(), Err(TlsError::File { .. })));
+        certify(&config, false);
+        let error = config.open().unwrap_err().to_string();
+        assert!(error.contains("node.crt") && error.contains("other nodes would reject this certificate"), "{error}");
+        certify(&config, true);
+        let tls = config.open().unwrap();
+        assert!(!tls.renew().unwrap());
+        certify(&config, true);
+        assert!(tls.renew().unwrap() && !tls.renew().unwrap());
+        certify(&config, false);
+        assert!(tls.renew().is_err(), "an untrusted certificate must not be loaded");
+    }
+}

@@ -1,0 +1,204 @@
+//! The secrets with which nodes authenticate each other. Initially this is the cluster secret. `cairn secret rotate`
+//! generates a separate one:
+//!
+//! ```text
+//! [old] -> [new, old] on every node -> [new]; the old one is recognized but refused
+//! ```
+//!
+//! Any two nodes share a secret at every step. This module is pure; `peers::secret_manager` persists the secrets in the
+//! cluster file.
+
+use std::fmt;
+
+use cairn_cluster::greeting::keyring::Keys;
+use cairn_cluster::{ConnectionKey, GreetingKey};
+use cairn_core::ClusterId;
+use minicbor::{Decode, Encode};
+use sha2::{Digest, Sha256};
+
+use crate::config::cluster_secret::ClusterSecret;
+
+/// Two secrets are accepted during a rotation.
+const ACCEPTED_MAX: usize = 2;
+
+/// The number of retired secrets that are recognized. A node that missed more rotations is ignored like any unknown
+/// client.
+const RETIRED_MAX: usize = 8;
+
+/// Identifies a secret and is safe to display.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct Fingerprint(#[n(0)] u64);
+
+impl Fingerprint {
+    pub fn of(secret: &ClusterSecret) -> Self {
+        let hash =
+            Sha256::new().chain_update(b"cairn 2026 fingerprint of a node secret v1").chain_update(secret.expose());
+        Self(u64::from_be_bytes(*hash.finalize().first_chunk().expect("SHA-256 is longer than 8 bytes")))
+    }
+}
+
+impl fmt::Display for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+/// The accepted and the retired peer secrets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Passes {
+    accepted: Vec<ClusterSecret>,
+    retired: Vec<GreetingKey>,
+}
+
+impl Passes {
+    /// The state before any rotation.
+    pub fn first(secret: &ClusterSecret) -> Self {
+        Self { accepted: vec![secret.clone()], retired: Vec::new() }
+    }
+
+    /// Builds the state from a file. Returns `None` if a count is out of range.
+    pub fn known(accepted: Vec<ClusterSecret>, retired: Vec<GreetingKey>) -> Option<Self> {
+        let fits = (1..=ACCEPTED_MAX).contains(&accepted.len()) && retired.len() <= RETIRED_MAX;
+        fits.then_some(Self { accepted, retired })
+    }
+
+    /// The accepted secrets, newest first.
+    pub fn accepted(&self) -> &[ClusterSecret] {
+        &self.accepted
+    }
+
+    /// The handshake keys of retired secrets.
+    pub fn retired(&self) -> &[GreetingKey] {
+        &self.retired
+    }
+
+    /// The newest secret, which join tokens carry.
+    pub fn newest(&self) -> &ClusterSecret {
+        &self.accepted[0]
+    }
+
+    /// The previous secret, during a rotation.
+    pub fn before(&self) -> Option<&ClusterSecret> {
+        self.accepted.get(1)
+    }
+
+    /// The fingerprints of the accepted secrets, newest first.
+    pub fn fingerprints(&self) -> Vec<Fingerprint> {
+        self.accepted.iter().map(Fingerprint::of).collect()
+    }
+
+    /// Accepts another secret. If two rotations run concurrently, every node picks the secret with the lower
+    /// fingerprint.
+    pub fn take(&mut self, next: ClusterSecret) {
+        let new = Fingerprint::of(&next);
+        let known = self.fingerprints();
+        if known.contains(&new) {
+            return;
+        }
+        match known[..] {
+            [candidate, _] if candidate < new => {}
+            [_, _] => self.accepted[0] = next,
+            _ => self.accepted.insert(0, next),
+        }
+    }
+
+    /// Retires every secret but this one. Returns false, and changes nothing, if it is not an accepted secret.
+    pub fn keep(&mut self, only: Fingerprint, cluster: ClusterId) -> bool {
+        let Some(kept) = self.accepted.iter().find(|known| Fingerprint::of(known) == only).cloned() else {
+            return false;
+        };
+        self.renew(kept, cluster);
+        true
+    }
+
+    /// Accepts only this secret, even if it is unknown, and retires the others.
+    pub fn renew(&mut self, only: ClusterSecret, cluster: ClusterId) {
+        for old in std::mem::replace(&mut self.accepted, vec![only]) {
+            if old != self.accepted[0] {
+                self.retired.insert(0, ConnectionKey::derive(old.expose(), cluster).greeting().clone());
+            }
+        }
+        self.retired.truncate(RETIRED_MAX);
+    }
+
+    /// The keys for connection handshakes.
+    pub fn keys(&self, cluster: ClusterId) -> Keys {
+        let accepted = self.accepted.iter().map(|secret| ConnectionKey::derive(secret.expose(), cluster)).collect();
+        Keys { accepted, retired: self.retired.clone() }
+    }
+}
+
+/// This node missed a rotation of the peer secret.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the cluster has changed its secret while this node was down: run `cairn secret renew --token TOKEN` \
+     here, with the output of `cairn node token` on any other node"
+)]
+pub struct Outdated;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CLUSTER: ClusterId = ClusterId(5);
+
+    fn secret(number: u8) -> ClusterSecret {
+        ClusterSecret::from_bytes([number; 32])
+    }
+
+    fn print(number: u8) -> Fingerprint {
+        Fingerprint::of(&secret(number))
+    }
+
+    #[test]
+    fn nodes_share_a_secret_at_every_step_of_a_rotation() {
+        let mut nodes = [Passes::first(&secret(1)), Passes::first(&secret(1)), Passes::first(&secret(1))];
+        let meet = |nodes: &[Passes]| {
+            nodes.iter().all(|a| nodes.iter().all(|b| a.accepted.iter().any(|pass| b.accepted.contains(pass))))
+        };
+        for at in 0..3 {
+            nodes[at].take(secret(2));
+            assert!(meet(&nodes) && *nodes[at].newest() == secret(2));
+        }
+        for at in 0..3 {
+            assert!(nodes[at].keep(print(2), CLUSTER) && meet(&nodes));
+        }
+        assert_eq!(nodes[0].fingerprints(), [print(2)]);
+        assert_eq!(nodes[0].retired(), [ConnectionKey::derive(&[1; 32], CLUSTER).greeting().clone()]);
+        assert!(!nodes[0].keep(print(1), CLUSTER), "a retired secret is never accepted again");
+    }
+
+    #[test]
+    fn concurrent_rotations_converge() {
+        let (mut one, mut other) = (Passes::first(&secret(1)), Passes::first(&secret(1)));
+        for (first, second, passes) in [(2, 3, &mut one), (3, 2, &mut other)] {
+            passes.take(secret(first));
+            passes.take(secret(second));
+            passes.take(secret(first));
+        }
+        assert_eq!(one, other);
+        assert_eq!(one.before(), Some(&secret(1)));
+    }
+
+    #[test]
+    fn renewal_retires_the_previous_secrets() {
+        let mut passes = Passes::first(&secret(1));
+        passes.take(secret(2));
+        for _ in 0..2 {
+            passes.renew(secret(3), CLUSTER);
+            assert_eq!((passes.fingerprints(), passes.retired().len()), (vec![print(3)], 2));
+        }
+    }
+
+    #[test]
+    fn retired_secrets_are_bounded() {
+        let mut passes = Passes::first(&secret(0));
+        for number in 1..30 {
+            passes.take(secret(number));
+            assert!(passes.keep(print(number), CLUSTER));
+        }
+        assert_eq!(passes.retired().len(), RETIRED_MAX);
+        assert!(Passes::known(passes.accepted.clone(), passes.retired.clone()) == Some(passes));
+        assert_eq!(Passes::known(Vec::new(), Vec::new()), None);
+    }
+}

@@ -1,0 +1,130 @@
+//! The configuration of `cairn server`. Flags override the environment, which overrides the file. Paths in the file are
+//! relative to it.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use cairn_gateway::GatewayConfig;
+use serde::Deserialize;
+
+use crate::config::file::{self, FileError};
+use crate::config::log_retention::History;
+use crate::config::tls::TlsConfig;
+
+const DRIVES_MAX: usize = 64;
+
+/// The default state directory.
+pub const STATE_USUAL: &str = "/var/lib/cairn";
+
+/// The default S3 address, reachable only from this machine.
+pub const LISTEN_USUAL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 9000);
+
+/// The configuration file.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    #[serde(default)]
+    drives: Vec<PathBuf>,
+    listen: Option<SocketAddr>,
+    metrics: Option<SocketAddr>,
+    state: Option<PathBuf>,
+    signature_v2: Option<bool>,
+    shutdown_delay_seconds: Option<u64>,
+    master_keys: Option<PathBuf>,
+    tls: Option<TlsConfig>,
+    #[serde(default)]
+    log_retention: History,
+}
+
+/// Settings from flags and the environment. They take precedence over the configuration file.
+#[derive(Debug, Default)]
+pub struct ServerOverrides {
+    /// The configuration file.
+    pub config: Option<PathBuf>,
+    pub drives: Vec<PathBuf>,
+    pub listen: Option<SocketAddr>,
+    pub metrics: Option<SocketAddr>,
+    pub state: Option<PathBuf>,
+    pub no_signature_v2: bool,
+    pub master_keys: Option<PathBuf>,
+    pub tls: Option<TlsConfig>,
+    pub log_retention: History,
+}
+
+/// The effective configuration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServerConfig {
+    /// One directory on each drive.
+    pub drives: Vec<PathBuf>,
+    /// The S3 address.
+    pub listen: SocketAddr,
+    /// The address of the Prometheus endpoint. Off by default.
+    pub metrics: Option<SocketAddr>,
+    /// The state directory: the cluster file, the root key and the address of the process. It must be on no data drive.
+    pub state: PathBuf,
+    /// Whether SigV2 requests are accepted.
+    pub signature_v2: bool,
+    /// How long S3 is still served after a shutdown signal, if a load balancer polls readiness.
+    pub drain_delay: Duration,
+    /// The master key file for encryption at rest. Without it only SSE-C is available.
+    pub master_keys: Option<PathBuf>,
+    /// The certificate for S3. Without it S3 is served over plain HTTP.
+    pub tls: Option<TlsConfig>,
+    pub log_retention: History,
+}
+
+/// The configuration is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// The configuration file cannot be used.
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(
+        "no drives given: list their directories on the command line, in CAIRN_DRIVES or as `drives` in the \
+         --config file"
+    )]
+    NoDrives,
+    #[error("{0} directories given, but a machine supports at most {DRIVES_MAX} drives")]
+    TooMany(usize),
+}
+
+impl ServerConfig {
+    /// Merges the overrides with the configuration file and the defaults.
+    pub fn settle(args: &ServerOverrides) -> Result<Self, ConfigError> {
+        let file = args.config.as_deref().map(File::read).transpose()?.unwrap_or_default();
+        let drives = if args.drives.is_empty() { file.drives } else { args.drives.clone() };
+        if drives.is_empty() {
+            return Err(ConfigError::NoDrives);
+        }
+        if drives.len() > DRIVES_MAX {
+            return Err(ConfigError::TooMany(drives.len()));
+        }
+        Ok(Self {
+            drives,
+            listen: args.listen.or(file.listen).unwrap_or(LISTEN_USUAL),
+            metrics: args.metrics.or(file.metrics),
+            state: args.state.clone().or(file.state).unwrap_or_else(|| PathBuf::from(STATE_USUAL)),
+            signature_v2: !args.no_signature_v2 && file.signature_v2.unwrap_or(true),
+            drain_delay: file
+                .shutdown_delay_seconds
+                .map_or(GatewayConfig::default().drain_delay, Duration::from_secs),
+            master_keys: args.master_keys.clone().or(file.master_keys),
+            tls: args.tls.clone().or(file.tls),
+            log_retention: args.log_retention.or(file.log_retention),
+        })
+    }
+}
+
+impl File {
+    fn read(path: &Path) -> Result<Self, FileError> {
+        let (mut file, dir): (Self, _) = file::read(path)?;
+        file.tls = file.tls.map(|tls| tls.below(&dir));
+        file.state = file.state.map(|state| dir.join(state));
+        file.master_keys = file.master_keys.map(|keys| dir.join(keys));
+        for drive in &mut file.drives {
+            *drive = dir.join(&*drive);
+        }
+        Ok(file)
+    }
+}

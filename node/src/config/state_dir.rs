@@ -1,0 +1,101 @@
+//! The state directory: the names of its files, and `nodes.json`, in which commands find the processes on this machine.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use cairn_journal::files::is_full;
+use serde::{Deserialize, Serialize};
+
+use crate::config::credentials::Credentials;
+
+/// The name of the cluster file.
+pub const CLUSTER: &str = "cluster.json";
+
+/// The name of a node's configuration file.
+pub const NODE: &str = "node.toml";
+
+/// A file in the state directory cannot be read.
+#[derive(Debug, thiserror::Error)]
+#[error("{path}: {source}")]
+pub struct StateFileError {
+    pub path: PathBuf,
+    pub source: io::Error,
+}
+
+/// An entry of `nodes.json`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunningNode {
+    pub id: String,
+    pub pid: u32,
+    /// The S3 endpoint. Empty if the node has no gateway role.
+    pub s3: String,
+    /// The path of the S3 certificate, if TLS is on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<PathBuf>,
+}
+
+/// The path of `nodes.json`.
+pub fn nodes_path(dir: &Path) -> PathBuf {
+    dir.join("nodes.json")
+}
+
+/// Reads `nodes.json`. A missing file counts as empty.
+pub fn read_nodes(dir: &Path) -> Result<Vec<RunningNode>, StateFileError> {
+    let path = nodes_path(dir);
+    let text = match std::fs::read(&path) {
+        Ok(text) => text,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) => return Err(StateFileError { path, source: error }),
+    };
+    serde_json::from_slice(&text).map_err(|error| StateFileError { path, source: error.into() })
+}
+
+/// Adds or replaces a node's entry, and saves the root key. A lock serializes nodes that start at the same time.
+pub fn tell_node(dir: &Path, node: RunningNode, key: &Credentials) -> io::Result<()> {
+    let lock = std::fs::OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(".nodes.lock"))?;
+    lock.lock()?;
+    let mut nodes = read_nodes(dir).map_err(io::Error::other)?;
+    // Also drop any entry with the same endpoint: a node that lost its drives returns with a new id.
+    nodes.retain(|known| known.id != node.id && (known.s3 != node.s3 || node.s3.is_empty()));
+    nodes.push(node);
+    nodes.sort_by(|a, b| (a.s3.len(), &a.s3).cmp(&(b.s3.len(), &b.s3)));
+    write_nodes(dir, &nodes)?;
+    // An unreadable credentials file is rewritten, because the log is authoritative.
+    if Credentials::read(dir).ok().flatten().as_ref() == Some(key) {
+        return Ok(());
+    }
+    key.write(dir).map_err(io::Error::other)
+}
+
+/// Replaces `nodes.json` atomically, or in place if the disk is full.
+pub fn write_nodes(dir: &Path, nodes: &[RunningNode]) -> io::Result<()> {
+    let beside = spare_nodes_path(dir);
+    let mut text = serde_json::to_vec_pretty(nodes)?;
+    text.push(b'\n');
+    // Not truncated first: on a full disk, the block that a file already has is the only one that it can get.
+    let overwrite = |path: &Path, create: bool| {
+        let file = std::fs::OpenOptions::new().write(true).create(create).truncate(false).open(path)?;
+        std::os::unix::fs::FileExt::write_all_at(&file, &text, 0)?;
+        file.set_len(text.len() as u64)
+    };
+    match overwrite(&beside, true) {
+        Err(error) if is_full(&error) => overwrite(&nodes_path(dir), false).or(Err(error)),
+        written => written.and_then(|()| std::fs::rename(&beside, nodes_path(dir))),
+    }
+}
+
+/// Where `nodes.json` is written before it is renamed. A server that stops moves it back there, to keep its block.
+pub fn spare_nodes_path(dir: &Path) -> PathBuf {
+    dir.join(".nodes.json.new")
+}
+
+/// Ignores a disk-full error, so that a server starts even if it cannot record its address.
+pub fn unless_full(dir: &Path, recorded: io::Result<()>) -> io::Result<()> {
+    match recorded {
+        Err(error) if is_full(&error) => {
+            tracing::warn!(path = %nodes_path(dir).display(), "disk full: the address is not recorded; commands need --endpoint");
+            Ok(())
+        }
+        recorded => recorded,
+    }
+}

@@ -1,0 +1,95 @@
+//! Prometheus metrics: gateway traffic, the process, and the cluster status.
+//!
+//! Values are collected on each scrape. Cluster-wide metrics (stripes, objects, drives, nodes) come from the repair
+//! coordinator, so every node reports the same values: aggregate them with `max`, not `sum`. Traffic, drive engine and
+//! `process_*` metrics are per process. `docs/operations/metrics.md` lists every metric.
+
+mod capacity;
+mod certificates;
+mod degraded;
+mod engines;
+mod jobs;
+pub mod listener;
+mod lsm;
+mod members;
+mod peers;
+mod process;
+mod safety;
+mod table;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_admin_api::api::status::ClusterStatus;
+use cairn_gateway::Gateway;
+use cairn_journal::files::real;
+use prometheus_client::encoding::text::encode;
+use prometheus_client::registry::Registry;
+
+use crate::admin::raft;
+use crate::admin::status::StatusService;
+
+/// Timeout for the cluster status. Prometheus gives up after ten seconds by default, and the other metrics matter most
+/// when the status is slow.
+const STATUS_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Collects the metrics of this process.
+#[derive(Debug, Clone)]
+pub struct Metrics {
+    source: Arc<StatusService>,
+    gateway: Gateway,
+}
+
+impl Metrics {
+    pub fn new(source: Arc<StatusService>, gateway: Gateway) -> Self {
+        Self { source, gateway }
+    }
+
+    /// Collects all metrics in the OpenMetrics text format.
+    pub async fn text(&self) -> String {
+        let mut registry = Registry::default();
+        process::register(&mut registry);
+        let cairn = registry.sub_registry_with_prefix("cairn");
+        self.gateway.metrics().register(cairn);
+        let ready = self.gateway.ready().await.is_ok();
+        table::number(cairn, "ready", "Whether this node is ready to serve requests", u64::from(ready));
+        let status = if ready { self.status().await } else { Err("the node is not ready".to_owned()) };
+        // Without a status, omit the cluster-wide metrics: zeros would be mistaken for measurements.
+        table::number(
+            cairn,
+            "status_known",
+            "Whether the cluster status was available for this scrape",
+            u64::from(status.is_ok()),
+        );
+        match status {
+            Ok(status) => {
+                safety::register(cairn, &status);
+                let help = "Access keys that cannot be decrypted with the cluster secret";
+                table::number(cairn, "access_keys_undecryptable", help, status.undecryptable_access_keys);
+            }
+            Err(error) => tracing::debug!(error, "omitting the cluster status from the metrics"),
+        }
+        engines::register(cairn, &self.source.engines());
+        capacity::register_reserves(cairn, &self.source.own.opened());
+        table::total(cairn, "disk_syncs", "Syncs of files and directories", real::syncs());
+        lsm::register(cairn, &self.source.node.status());
+        members::register(cairn, &raft::status(&self.source.node).members);
+        certificates::register(cairn, self.source.certificates.ends(), self.source.clock.wall());
+        if let Some(outlook) = &self.source.outlook {
+            peers::register(cairn, outlook.answered.counts());
+        }
+        let mut text = String::new();
+        encode(&mut text, &registry).expect("writing to a string cannot fail");
+        text
+    }
+
+    async fn status(&self) -> Result<ClusterStatus, String> {
+        let answered = tokio::time::timeout(STATUS_PATIENCE, self.source.cluster()).await;
+        answered.map(|status| status.map_err(|error| error.to_string())).unwrap_or_else(|_| Err(format!("no status within {} s", STATUS_PATIENCE.as_secs())))
+    }
+
+    /// The result of a load balancer's readiness probe.
+    pub async fn probe_ready(&self) -> Result<(), String> {
+        self.gateway.probe_ready().await
+    }
+}

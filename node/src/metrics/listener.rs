@@ -1,0 +1,103 @@
+//! The HTTP listener for `/metrics`, `/health/live` and `/health/ready`.
+//!
+//! It has its own address and no authentication, because scrapers cannot sign requests. It is off by default. It
+//! reveals drive names and usage, but no object key or secret.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_core::admission::Slots;
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+use crate::metrics::Metrics;
+
+/// The most connections at a time. One more displaces the oldest connection of the source address that has the most.
+const CONNECTIONS_MAX: usize = 64;
+
+const HEADER_READ_MAX: Duration = Duration::from_secs(10);
+
+/// Timeout for one request and its response.
+const CONNECTION_MAX: Duration = Duration::from_secs(60);
+
+/// Delay after a failed accept, for example when file descriptors run out.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+const CONTENT_TYPE: HeaderValue =
+    HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");
+
+/// Serves until dropped. Without a listener it only waits.
+pub async fn told(listener: Option<&TcpListener>, metrics: Metrics) -> Infallible {
+    match listener {
+        Some(listener) => serve(listener, metrics).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Serves until dropped.
+async fn serve(listener: &TcpListener, metrics: Metrics) -> Infallible {
+    let slots = Slots::new(CONNECTIONS_MAX);
+    let mut running = JoinSet::new();
+    loop {
+        while running.try_join_next().is_some() {}
+        let (stream, peer) = match listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a metrics connection");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
+        };
+        let metrics = metrics.clone();
+        running.spawn(slots.run(peer.ip().into(), async move {
+            let answer = service_fn(move |request| {
+                let metrics = metrics.clone();
+                async move { Ok::<_, Infallible>(answer(&metrics, request).await) }
+            });
+            let mut server = http1::Builder::new();
+            // No keep-alive: the connection timeout could otherwise cut off a later response.
+            server.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_MAX).keep_alive(false);
+            let served = server.serve_connection(TokioIo::new(stream), answer);
+            match tokio::time::timeout(CONNECTION_MAX, served).await {
+                Ok(Ok(())) | Err(_) => {}
+                Ok(Err(error)) => tracing::debug!(%error, "a metrics connection failed"),
+            }
+        }));
+    }
+}
+
+async fn answer(metrics: &Metrics, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    if !matches!(*request.method(), Method::GET | Method::HEAD) {
+        return text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are supported\n".to_owned());
+    }
+    match request.uri().path() {
+        "/metrics" => {
+            let mut response = text(StatusCode::OK, metrics.text().await);
+            response.headers_mut().insert(header::CONTENT_TYPE, CONTENT_TYPE);
+            response
+        }
+        "/health/live" => text(StatusCode::OK, "live\n".to_owned()),
+        "/health/ready" => match metrics.probe_ready().await {
+            Ok(()) => text(StatusCode::OK, "ready\n".to_owned()),
+            Err(why) => text(StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")),
+        },
+        _ => text(
+            StatusCode::NOT_FOUND,
+            "not found; available paths: /metrics, /health/live, /health/ready\n".to_owned(),
+        ),
+    }
+}
+
+fn text(status: StatusCode, text: String) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(Bytes::from(text)));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response
+}

@@ -1,0 +1,40 @@
+//! Metrics of inbound connections from other nodes.
+
+use cairn_cluster::server::ListenerCounts;
+use prometheus_client::registry::Registry;
+
+use crate::metrics::table::total;
+
+pub fn register(registry: &mut Registry, counts: ListenerCounts) {
+    total(registry, "peer_requests", "Requests received from other nodes", counts.requests);
+    total(
+        registry,
+        "peer_handshake_failures",
+        "Connections that failed authentication or timed out in the handshake",
+        counts.strangers,
+    );
+    total(
+        registry,
+        "peer_protocol_errors",
+        "Connections from other nodes that were closed because of a protocol error",
+        counts.broken,
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peer_counters_are_exported_and_documented() {
+        let mut registry = Registry::default();
+        register(&mut registry, ListenerCounts { requests: 3, strangers: 2, broken: 1 });
+        let mut text = String::new();
+        prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+        let page = include_str!("../../../docs/operations/metrics.md");
+        for (name, value) in [("peer_requests", 3), ("peer_handshake_failures", 2), ("peer_protocol_errors", 1)] {
+            assert!(text.contains(&format!("{name}_total {value}\n")), "{text}");
+            assert!(page.contains(&format!("`cairn_{name}`")), "{name}");
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! The Raft transport between nodes.
+//!
+//! Appends use a dedicated connection to each peer, because they must arrive in order. Heartbeats and votes use other
+//! connections, so that a large batch does not delay them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_cluster::service::{Declined, Failure, Reply, Request};
+use cairn_cluster::{Call, CallError, Class, Lane, Method, Payload, Pool, Service, ServiceId};
+use cairn_core::NodeId;
+use cairn_metadata::{MetadataNode, PeerCall, PeerError, Peers};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+
+/// The only method. The request header holds the name of the Raft call.
+const CALL: Method = Method(1);
+
+/// The first byte of a response header. `REFUSED` is followed by the reason.
+const DONE: u8 = 0;
+const REFUSED: u8 = 1;
+
+const REASON_BYTES_MAX: usize = 1024;
+
+/// The client side.
+#[derive(Debug)]
+pub struct RaftPeers {
+    pool: Arc<Pool>,
+    lanes: Mutex<BTreeMap<NodeId, Arc<Lane>>>,
+}
+
+impl RaftPeers {
+    pub fn new(pool: Arc<Pool>) -> Arc<Self> {
+        Arc::new(Self { pool, lanes: Mutex::default() })
+    }
+
+    fn lane(&self, to: NodeId) -> Arc<Lane> {
+        let mut lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
+        lanes.entry(to).or_insert_with(|| Arc::new(self.pool.lane(to, Class::Raft))).clone()
+    }
+}
+
+/// Small Raft messages share a traffic class. Snapshot transfers use the bulk class, so that they delay nothing else.
+fn class(call: PeerCall) -> Class {
+    match call {
+        PeerCall::Append | PeerCall::Heartbeat | PeerCall::Vote | PeerCall::PreVote | PeerCall::Transfer => Class::Raft,
+        PeerCall::Install | PeerCall::Run => Class::Bulk,
+        _ => Class::Control,
+    }
+}
+
+impl Peers for RaftPeers {
+    fn call(
+        &self,
+        to: NodeId,
+        call: PeerCall,
+        body: Bytes,
+        deadline: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+        let question = Call::new(ServiceId::RAFT, CALL, call.name()).with_body(Payload::Sealed(body));
+        let pool = self.pool.clone();
+        let lane = (call == PeerCall::Append).then(|| self.lane(to));
+        async move {
+            let answer = match lane {
+                Some(lane) => lane.call(question, deadline).await,
+                None => pool.call(to, class(call), question, deadline).await,
+            };
+            let answer = answer.map_err(|error| match error {
+                CallError::Declined(..) | CallError::Refused(..) => PeerError::Refused(error.to_string()),
+                _ => PeerError::Unreachable(error.to_string()),
+            })?;
+            let Payload::Sealed(body) = answer.body else {
+                return Err(PeerError::Unreachable(format!("node {to} sent an unexpected payload type")));
+            };
+            match answer.head.split_first() {
+                Some((&DONE, [])) => Ok(body),
+                Some((&REFUSED, reason)) => Err(PeerError::Refused(String::from_utf8_lossy(reason).into_owned())),
+                _ => Err(PeerError::Unreachable(format!("node {to} sent an invalid response header"))),
+            }
+        }
+        .boxed()
+    }
+}
+
+/// The server side. It exists before the Raft member starts, and outlives it when the node rejoins under a new id.
+#[derive(Debug, Default)]
+pub struct RaftCalls(RwLock<Option<MetadataNode>>);
+
+impl RaftCalls {
+    /// Directs requests to this Raft member.
+    pub fn serve(&self, node: MetadataNode) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(node);
+    }
+
+    /// Declines requests until the next call of `serve`.
+    pub fn close(&self) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
+    fn node(&self) -> Result<MetadataNode, Declined> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone().ok_or(Declined::NotReady)
+    }
+
+    async fn answer(&self, request: Request) -> Result<Reply, Failure> {
+        let node = self.node()?;
+        if request.method != CALL {
+            return Err(Declined::NoMethod.into());
+        }
+        let call = std::str::from_utf8(&request.head).ok().and_then(PeerCall::from_name).ok_or(Declined::NoMethod)?;
+        let Payload::Sealed(body) = request.body else { return Err(Declined::NotUnderstood.into()) };
+        match node.answer(call, body).await {
+            Ok(body) => Ok(Reply { head: Bytes::from_static(&[DONE]), body: Payload::Sealed(body) }),
+            Err(PeerError::Refused(reason)) => {
+                let mut head = vec![REFUSED];
+                head.extend(reason.bytes().take(REASON_BYTES_MAX));
+                Ok(Reply::head(head))
+            }
+            Err(PeerError::Unreachable(_)) => Err(Declined::NotReady.into()),
+        }
+    }
+}
+
+impl Service for RaftCalls {
+    fn answer(&self, request: Request) -> BoxFuture<'_, Result<Reply, Failure>> {
+        self.answer(request).boxed()
+    }
+}

@@ -1,0 +1,209 @@
+//! What `cairn server` and `cairn dev` share: binding addresses, the startup banner, serving and graceful shutdown.
+
+use std::io::IsTerminal;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+
+use tokio::net::TcpListener;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::config::credentials::Credentials;
+use crate::config::key_files;
+use crate::config::state_dir::{RunningNode, nodes_path, read_nodes, spare_nodes_path, unless_full, write_nodes};
+use crate::config::tls;
+use crate::console;
+use crate::metrics;
+use crate::runtime::Assembly;
+use crate::runtime::restart::{self, Ended, Failed};
+
+/// An address or the state directory cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum PlaceError {
+    /// The address is in use or not local.
+    #[error("cannot listen on {address}: {source}")]
+    Listen { address: SocketAddr, source: std::io::Error },
+    /// The state directory cannot be created or written.
+    #[error("{path}: {source}")]
+    Directory { path: PathBuf, source: std::io::Error },
+}
+
+/// SIGINT and SIGTERM. The handlers are installed first, so that a signal sent right after the banner still causes a
+/// graceful shutdown.
+#[derive(Debug)]
+pub struct Ending {
+    interrupt: Signal,
+    terminate: Signal,
+}
+
+impl Ending {
+    /// Installs the handlers.
+    pub fn listen() -> std::io::Result<Self> {
+        Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
+    }
+
+    /// Waits for the next signal.
+    pub async fn asked(&mut self) {
+        tokio::select! {
+            _ = self.interrupt.recv() => {}
+            _ = self.terminate.recv() => {}
+        }
+    }
+}
+
+/// The sockets and the state directory of a server. They outlive in-process restarts.
+#[derive(Debug)]
+pub struct Place {
+    /// The S3 listener. `None` during shutdown, so that new connections are refused instead of queued.
+    pub listener: Option<TcpListener>,
+    pub address: SocketAddr,
+    /// The metrics listener and its address, if enabled.
+    pub metrics: Option<(TcpListener, SocketAddr)>,
+    /// The state directory, which receives the root key and the address.
+    pub state: PathBuf,
+}
+
+impl Place {
+    /// Binds the S3 address and, if it is set, the metrics address.
+    pub async fn take(listen: SocketAddr, metrics: Option<SocketAddr>, state: &Path) -> Result<Self, PlaceError> {
+        let (listener, address) = bind(listen).await?;
+        let metrics = match metrics {
+            Some(metrics) => Some(bind(metrics).await?),
+            None => None,
+        };
+        Ok(Self { listener: Some(listener), address, metrics, state: state.to_owned() })
+    }
+
+    /// Creates the state directory with mode 0700.
+    pub fn make_directory(&self) -> Result<(), PlaceError> {
+        let made = key_files::create_directory(&self.state, 0o700);
+        made.map_err(|source| PlaceError::Directory { path: self.state.clone(), source })
+    }
+}
+
+impl Drop for Place {
+    /// Removes `nodes.json` only now, so that commands still find the address during an in-process restart.
+    fn drop(&mut self) {
+        let is_own = |nodes: Vec<RunningNode>| nodes.iter().any(|node| node.pid == std::process::id());
+        if read_nodes(&self.state).is_ok_and(is_own)
+            && let Err(error) = std::fs::rename(nodes_path(&self.state), spare_nodes_path(&self.state))
+        {
+            tracing::warn!(%error, "cannot remove nodes.json");
+        }
+    }
+}
+
+async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), PlaceError> {
+    let failed = |source| PlaceError::Listen { address, source };
+    let listener = TcpListener::bind(address).await.map_err(failed)?;
+    let taken = listener.local_addr().map_err(failed)?;
+    Ok((listener, taken))
+}
+
+/// Prints a line if the handle is not dropped within a second. A task of its own, because opening drives blocks the caller.
+pub fn print_if_slow() -> AbortOnDropHandle<()> {
+    AbortOnDropHandle::new(tokio::spawn(async {
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        console::print("Cairn is starting: opening the drives and replaying the log");
+    }))
+}
+
+/// Serves until a shutdown signal or a failure that requires a restart. `drives` describes the drives in the banner.
+/// After a failure the sockets stay open, and new connections wait for the restart.
+pub async fn serve(
+    assembly: Assembly,
+    place: &mut Place,
+    ending: &mut Ending,
+    drives: &str,
+    warnings: &[String],
+) -> anyhow::Result<Ended> {
+    let Place { listener, address, metrics, state } = place;
+    let (address, state) = (*address, state.as_path());
+    if Credentials::read(state).ok().flatten().as_ref() != Some(assembly.credentials()) {
+        assembly.credentials().write(state)?;
+    }
+    let certificate = assembly.gateway().tls().map(|tls| tls.files().certificate.clone());
+    let endpoint = tls::endpoint(address, certificate.is_some());
+    let here =
+        RunningNode { id: assembly.node().to_string(), pid: std::process::id(), s3: endpoint.clone(), certificate };
+    unless_full(state, write_nodes(state, &[here]))
+        .map_err(|source| PlaceError::Directory { path: nodes_path(state), source })?;
+    // Serve only after the address is recorded: a client that gets a response may run a command next.
+    let serving = listener.as_ref().map(restart::another).transpose()?.map(|listener| assembly.serve(listener));
+    let measured = metrics.as_ref().map(|(_, address)| *address);
+    greet(&Greeting { state, endpoint: &endpoint, address, measured, drives }, &assembly, warnings);
+
+    let (failure, cut) = {
+        let measured = metrics.as_ref().map(|(listener, _)| listener);
+        let mut telling = pin!(metrics::listener::told(measured, assembly.metrics()));
+        let failure = tokio::select! {
+            () = ending.asked() => None,
+            failure = assembly.failed() => Some(failure),
+            never = &mut telling => match never {},
+        };
+        console::notice("waiting for running requests to finish");
+        if failure.is_none() {
+            *listener = None;
+        }
+        let cut = tokio::select! {
+            cut = assembly.begin_shutdown(serving, failure.is_none(), ending.asked()) => cut,
+            never = &mut telling => match never {},
+        };
+        (failure, cut)
+    };
+    if cut > 0 {
+        console::notice(format_args!("closed {cut} connections whose requests did not finish in time"));
+    }
+    let taken_in = assembly.taken_in();
+    match &failure {
+        None => assembly.stop().await?,
+        Some(_) if restart::roles_end(assembly.stop()).await => {}
+        Some(cause) => return Err(cause.clone().into()),
+    }
+    Ok(failure.map_or(Ended::Asked, |cause| Ended::Failed(Failed { cause, taken_in })))
+}
+
+/// The locations shown in the startup banner.
+struct Greeting<'a> {
+    state: &'a Path,
+    endpoint: &'a str,
+    address: SocketAddr,
+    measured: Option<SocketAddr>,
+    drives: &'a str,
+}
+
+fn greet(greeting: &Greeting<'_>, assembly: &Assembly, warnings: &[String]) {
+    let &Greeting { state, endpoint, address, measured, drives } = greeting;
+    let standard = assembly.standard();
+    console::print(format_args!("Cairn {} serves S3 on {endpoint}", env!("CARGO_PKG_VERSION")));
+    console::print(format_args!("  drives       {} {drives}", assembly.drive_count()));
+    console::print(format_args!("  coding       {standard}: any {} of them may be lost", standard.m()));
+    if let Some(measured) = measured {
+        console::print(format_args!("  metrics      http://{measured}/metrics"));
+    }
+    let key = assembly.credentials();
+    if std::io::stdout().is_terminal() {
+        console::print(format_args!("  access key   {}", key.access_key));
+        console::print(format_args!("  secret key   {}", key.secret_key));
+    } else {
+        console::print(format_args!("  credentials  {}", Credentials::path_in(state).display()));
+    }
+    for notice in assembly.notices().iter().chain(warnings) {
+        console::print(format_args!("  note         {notice}"));
+    }
+    if !address.ip().is_loopback() && assembly.gateway().tls().is_none() {
+        console::print(format_args!(
+            "  WARNING      {address} is not loopback and there is no TLS: traffic can be read on the network"
+        ));
+    }
+    console::print("");
+    console::print(format_args!("eval \"$(cairn env --dir {})\"", state.display()));
+    console::print(format_args!("aws --endpoint-url {endpoint} --region us-east-1 s3 mb s3://stones"));
+    console::print(format_args!("aws --endpoint-url {endpoint} --region us-east-1 s3 cp README.md s3://stones/"));
+    console::print("");
+    console::print(format_args!(
+        "Press Ctrl-C to stop. Run `cairn status --dir {}` to check redundancy.",
+        state.display()
+    ));
+}

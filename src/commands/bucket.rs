@@ -1,0 +1,163 @@
+//! `cairn bucket`: usage, quotas and the per-user bucket limit.
+
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use cairn_admin_api::api::bucket::{
+    Bucket, BucketLimitRequest, ListBucketsRequest, SetBucketLimitRequest, SetQuotaRequest,
+};
+use cairn_admin_api::api::timestamp;
+use cairn_admin_api::endpoints;
+use cairn_core::WallTime;
+use cairn_loadgen::quantity::parse_size;
+use cairn_node::format::bytes;
+use clap::{Args, Subcommand};
+
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Table};
+
+#[derive(Debug, Subcommand)]
+pub enum BucketCommand {
+    /// List buckets with their exact object counts, sizes and quotas
+    #[command(after_help = "Examples:\n  cairn bucket ls\n  cairn bucket ls --endpoint http://127.0.0.1:9000 --json")]
+    Ls(ConnectionArgs),
+    /// Show the usage of one bucket
+    #[command(after_help = "Example:\n  cairn bucket usage photos --json")]
+    Usage {
+        /// Bucket name
+        bucket: String,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+    /// Show or set a bucket's quota
+    ///
+    /// A write that would exceed the quota fails with QuotaExceeded (403). The quota is checked at commit, so it is exact.
+    /// Existing objects are kept, and requests that reduce usage always succeed.
+    #[command(
+        after_help = "Examples:\n  cairn bucket quota photos --bytes 500GiB --objects 1000000\n  cairn bucket quota photos          # show the quota\n  cairn bucket quota photos --none"
+    )]
+    Quota(QuotaArgs),
+    /// Show or set how many buckets a user may own
+    ///
+    /// The default is 10000. Creating more fails with TooManyBuckets (400); existing buckets are kept. Root keys have no limit.
+    #[command(
+        after_help = "Examples:\n  cairn bucket limit\n  cairn bucket limit --max 100\n  cairn bucket limit --user ACCESS_KEY --max 0"
+    )]
+    Limit(LimitArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct QuotaArgs {
+    /// Bucket name
+    bucket: String,
+    /// Maximum total size of all versions and of the parts of incomplete uploads, such as 500GiB
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    bytes: Option<u64>,
+    /// Maximum number of versions, delete markers, incomplete uploads and parts [default with --bytes: one per 512 bytes, at least 20000]
+    #[arg(long, value_name = "N")]
+    objects: Option<u64>,
+    /// Remove the quota
+    #[arg(long, conflicts_with_all = ["bytes", "objects"])]
+    none: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct LimitArgs {
+    /// The user's access key [default: all users without their own limit]
+    #[arg(long, value_name = "ACCESS_KEY")]
+    user: Option<String>,
+    /// Set the limit
+    #[arg(long, value_name = "N")]
+    max: Option<u64>,
+    /// Remove the limit that was set, so that the default applies
+    #[arg(long, conflicts_with = "max")]
+    reset: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+pub async fn run(command: BucketCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        BucketCommand::Ls(args) => {
+            let buckets = list(&args).await?;
+            output::print(args.json, &buckets, render(&buckets))?;
+        }
+        BucketCommand::Usage { bucket, connection } => print_one(&connection, &find(&connection, &bucket).await?)?,
+        BucketCommand::Quota(args) => print_one(&args.connection, &quota(&args).await?)?,
+        BucketCommand::Limit(args) => limit(args).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn list(connection: &ConnectionArgs) -> anyhow::Result<Vec<Bucket>> {
+    let client = connection.client()?;
+    let (mut buckets, mut after) = (Vec::new(), None);
+    loop {
+        let page = client.call(endpoints::LIST_BUCKETS, &ListBucketsRequest { after }).await?;
+        buckets.extend(page.buckets);
+        after = page.next;
+        if after.is_none() {
+            return Ok(buckets);
+        }
+    }
+}
+
+async fn find(connection: &ConnectionArgs, name: &str) -> anyhow::Result<Bucket> {
+    let bucket = list(connection).await?.into_iter().find(|bucket| bucket.name == name);
+    bucket.with_context(|| format!("there is no bucket {name}"))
+}
+
+/// Applies the quota flags, if there are any, and returns the bucket.
+async fn quota(args: &QuotaArgs) -> anyhow::Result<Bucket> {
+    let change = |limit: Option<u64>| if args.none { Some(None) } else { limit.map(Some) };
+    let request =
+        SetQuotaRequest { bucket: args.bucket.clone(), bytes: change(args.bytes), objects: change(args.objects) };
+    if request.bytes.is_none() && request.objects.is_none() {
+        return find(&args.connection, &args.bucket).await;
+    }
+    Ok(args.connection.client()?.call(endpoints::SET_QUOTA, &request).await?)
+}
+
+async fn limit(LimitArgs { user, max, reset, connection }: LimitArgs) -> anyhow::Result<()> {
+    let client = connection.client()?;
+    let response = if reset || max.is_some() {
+        client.call(endpoints::SET_BUCKET_LIMIT, &SetBucketLimitRequest { user, max }).await?
+    } else {
+        client.call(endpoints::GET_BUCKET_LIMIT, &BucketLimitRequest { user }).await?
+    };
+    let limit = format!("{} buckets{}", response.limit, if response.inherited { " (the default)" } else { "" });
+    let text = match response.user.as_ref().zip(response.buckets) {
+        Some((user, buckets)) => format!("{user} may own {limit} and owns {buckets}\n"),
+        None => format!("Users without their own limit may own {limit}\n"),
+    };
+    Ok(output::print(connection.json, &response, text)?)
+}
+
+fn print_one(connection: &ConnectionArgs, bucket: &Bucket) -> std::io::Result<()> {
+    output::print(connection.json, bucket, render(std::slice::from_ref(bucket)))
+}
+
+fn render(buckets: &[Bucket]) -> String {
+    if buckets.is_empty() {
+        return "there are no buckets\n".to_owned();
+    }
+    let mut table = Table::new(&["BUCKET", "OBJECTS", "VERSIONS", "SIZE", "QUOTA", "VERSIONING", "CREATED"]);
+    for bucket in buckets {
+        let objects = bucket.quota_objects.map(|objects| format!("{objects} objects"));
+        let quotas: Vec<String> = bucket.quota_bytes.map(bytes).into_iter().chain(objects).collect();
+        let quota = if quotas.is_empty() { "-".to_owned() } else { quotas.join(", ") };
+        let versioning = format!("{}{}", bucket.versioning, if bucket.object_lock { ", object lock" } else { "" });
+        table.row(&[
+            &bucket.name,
+            &bucket.objects.to_string(),
+            &bucket.versions.to_string(),
+            &bytes(bucket.bytes),
+            &quota,
+            &versioning,
+            &timestamp(WallTime(bucket.created_ms)),
+        ]);
+    }
+    table.align_right(1..=4).render()
+}

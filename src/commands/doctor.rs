@@ -1,0 +1,206 @@
+//! `cairn doctor`: finds problems in the cluster status, in probes of each node and in local key files, and suggests fixes.
+
+mod nodes;
+mod remedies;
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use cairn_admin_api::api::certificate::check_expiry;
+use cairn_admin_api::api::drive::{Drive, DriveState};
+use cairn_admin_api::api::quorum::{NoQuorumReport, Quorum};
+use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
+use cairn_admin_api::client::{Client, ClientError};
+use cairn_admin_api::{Empty, endpoints};
+use cairn_core::Clock as _;
+use cairn_core::clock::SystemClock;
+use cairn_node::config::permissions;
+use cairn_node::config::state_dir::read_nodes;
+use serde::Serialize;
+
+use super::quarantine;
+use super::status::{self, capacity};
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Text};
+
+#[derive(Debug, Default, Serialize)]
+struct Report {
+    /// Whether there are no problems. Warnings and advice do not count.
+    healthy: bool,
+    problems: Vec<String>,
+    /// Fixes for the problems whose description does not include one.
+    remedies: Vec<String>,
+    /// Conditions that need attention although nothing is failing.
+    warnings: Vec<String>,
+    advice: Vec<String>,
+    /// The voter counts, if there is no quorum.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    quorum: Option<Quorum>,
+}
+
+impl Report {
+    fn add(&mut self, (problems, advice): (Vec<String>, Vec<String>)) {
+        self.healthy &= problems.is_empty();
+        self.problems.extend(problems);
+        self.advice.extend(advice);
+    }
+}
+
+impl From<NoQuorumReport> for Report {
+    fn from(report: NoQuorumReport) -> Self {
+        let NoQuorumReport { stale, quorum, mut reasons, remedies, .. } = report;
+        reasons.insert(0, format!("no quorum: {}", quorum.summary()));
+        Self { problems: reasons, remedies, warnings: vec![stale], quorum: Some(quorum), ..Self::default() }
+    }
+}
+
+pub async fn run(args: ConnectionArgs) -> anyhow::Result<ExitCode> {
+    let report = match check_cluster(&args.client()?).await {
+        Ok((mut report, status)) => {
+            if args.endpoint.is_none() {
+                let dir = args.directory();
+                report.add((permissions::examine(&dir), Vec::from_iter(shared_device_advice(&dir, &status)?)));
+            }
+            report
+        }
+        Err(ClientError::NoQuorum(report)) => Report::from(*report),
+        Err(error) => return Err(error.into()),
+    };
+    output::print(args.json, &report, render(&report))?;
+    Ok(output::exit_code(report.healthy))
+}
+
+async fn check_cluster(client: &Client) -> Result<(Report, ClusterStatus), ClientError> {
+    let status = client.call(endpoints::GET_STATUS, &Empty {}).await?;
+    let mut report = check_status(&status);
+    report.add((Vec::from_iter(quarantine::warning(&status.quarantine)), Vec::new()));
+    let probes = client.call(endpoints::CHECK_NODES, &Empty {}).await?;
+    report.add(nodes::check(&probes));
+    report.add(check_expiry(probes.iter().map(|node| (node.name(), node.certificates)), SystemClock::start().wall()));
+    Ok((report, status))
+}
+
+fn check_status(status: &ClusterStatus) -> Report {
+    let mut report = Report {
+        healthy: status::is_healthy(status),
+        problems: status.reasons.clone(),
+        remedies: remedies::remedies(status),
+        warnings: status::damage_warnings(status).collect(),
+        advice: drive_advice(status),
+        quorum: None,
+    };
+    report.advice.extend(undecryptable_keys_advice(status.undecryptable_access_keys));
+    let findings = if status.capacity.is_full() { &mut report.problems } else { &mut report.warnings };
+    findings.extend(capacity::findings(&status.capacity));
+    report.remedies.extend(capacity::remedy(&status.capacity));
+    report
+}
+
+fn drive_advice(status: &ClusterStatus) -> Vec<String> {
+    let mut advice = Vec::new();
+    let drives: Vec<&Drive> = status.drives.iter().filter(|drive| drive.state != DriveState::Lost).collect();
+    let mut by_device: BTreeMap<(&str, u64), Vec<&Drive>> = BTreeMap::new();
+    for drive in &drives {
+        if let Some(device) = drive.device {
+            by_device.entry((&drive.node, device)).or_default().push(drive);
+        }
+    }
+    for sharing in by_device.values().filter(|sharing| sharing.len() > 1) {
+        let names = sharing.iter().map(|drive| drive.label.as_str()).collect::<Vec<_>>().join(", ");
+        let log_drives = sharing.iter().filter(|drive| status.metadata.log_drives.contains(&drive.id)).count();
+        let log = if log_drives > 1 { " and several copies of the operation log" } else { "" };
+        advice.push(format!(
+            "{names} share one device: its failure would destroy several chunks of a stripe{log} at once"
+        ));
+    }
+    for drive in &drives {
+        let warnings = drive.engine.iter().flat_map(|engine| &engine.filesystem_warnings);
+        advice.extend(warnings.map(|warning| format!("the filesystem of {}: {warning}", drive.label)));
+    }
+    if status.nodes.len() == 1 && drives.len() < 3 {
+        advice.push(format!("only {} drives: three drives tolerate one failure, and six tolerate two", drives.len()));
+    }
+    advice
+}
+
+/// Warns if the key files in `dir` are on the same device as one of this machine's drives.
+fn shared_device_advice(dir: &Path, status: &ClusterStatus) -> anyhow::Result<Option<String>> {
+    let device = dir.metadata().with_context(|| dir.display().to_string())?.dev();
+    let local = read_nodes(dir)?;
+    let mut drives = status.drives.iter().filter(|drive| local.iter().any(|node| node.id == drive.node));
+    Ok(drives.find(|drive| drive.device == Some(device)).map(|drive| {
+        let (dir, drive) = (dir.display(), &drive.label);
+        format!(
+            "the key files in {dir} are on the same disk as the drive {drive}: move them to a disk that holds no data"
+        )
+    }))
+}
+
+fn render(report: &Report) -> String {
+    let mut text = Text::default();
+    text.line(match (report.healthy, report.warnings.is_empty()) {
+        (true, true) => "No problems found.",
+        (true, false) => "Nothing is failing, but there are warnings.",
+        (false, _) => "Problems:",
+    });
+    text.list(&report.problems);
+    for (heading, items) in
+        [("What to do:", &report.remedies), ("Warnings:", &report.warnings), ("Advice:", &report.advice)]
+    {
+        if !items.is_empty() {
+            text.line(heading);
+            text.list(items);
+        }
+    }
+    text.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_admin_api::api::status::ExcludedDrive;
+
+    use super::*;
+
+    /// A healthy cluster with one drive on each of these devices.
+    fn cluster(devices: &[u64]) -> ClusterStatus {
+        let mut status = ClusterStatus { fully_redundant: true, ..ClusterStatus::default() };
+        for (number, &device) in devices.iter().enumerate() {
+            status.metadata.log_drives.push(number.to_string());
+            status.drives.push(Drive {
+                id: number.to_string(),
+                label: format!("disk-{number}"),
+                available_bytes: Some(0),
+                device: Some(device),
+                ..Drive::default()
+            });
+        }
+        status
+    }
+
+    #[test]
+    fn full_drive_is_not_recommended_for_replacement() {
+        let mut status = cluster(&[1, 2, 3]);
+        status
+            .metadata
+            .excluded_drives
+            .insert("0".into(), ExcludedDrive { reason: "disk full".into(), out_of_space: true });
+        (status.drives[1].problem, status.drives[1].out_of_space) = (Some("disk full".into()), true);
+        status.drives[2].problem = Some("I/O error".into());
+        let replace: Vec<bool> =
+            check_status(&status).remedies.iter().map(|remedy| remedy.contains("replace")).collect();
+        assert_eq!(replace, [false, false, true]);
+    }
+
+    #[test]
+    fn shared_device_is_advice_and_not_a_problem() {
+        let report = check_status(&cluster(&[1, 2, 3, 4, 5, 5]));
+        assert!(report.healthy);
+        assert_eq!(report.advice.len(), 1, "{report:?}");
+        assert!(report.advice[0].starts_with("disk-4, disk-5 share one device"), "{report:?}");
+        assert!(report.advice[0].contains("operation log"));
+        assert!(check_status(&cluster(&[1, 2, 3, 4, 5, 6])).advice.is_empty());
+    }
+}

@@ -1,0 +1,151 @@
+//! `cairn drive drain` and `cairn node drain`: show the plan, confirm it, start the drain and optionally wait for it.
+
+use std::time::Duration;
+
+use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
+use cairn_admin_api::api::drive::DriveState;
+use cairn_admin_api::api::repair::JobKind;
+use cairn_admin_api::client::Client;
+use cairn_admin_api::{Empty, endpoints};
+use cairn_node::format::{bytes, counted};
+use clap::Args;
+
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Progress, Text, duration, jobs};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Args)]
+pub struct DrainArgs {
+    /// A drive's path (ADDRESS:PATH in a cluster) or id, or a node's address or id
+    name: String,
+    /// Cancel the drain; data that has not moved stays in place
+    #[arg(long)]
+    undo: bool,
+    /// Show progress until all data has moved
+    #[arg(long, conflicts_with = "undo")]
+    wait: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+/// What [`DrainArgs::name`] refers to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    Drive,
+    Node,
+}
+
+pub async fn run(args: DrainArgs, scope: Scope) -> anyhow::Result<()> {
+    let client = args.connection.client()?;
+    let request = DrainRequest { name: args.name, node: scope == Scope::Node, undo: args.undo };
+    let plan = client.call(endpoints::PLAN_DRAIN, &request).await?;
+    output::print(args.connection.json, &plan, render_plan(&plan))?;
+    output::confirm(args.yes || args.undo, "Continue?")?;
+    client.call(endpoints::DRAIN, &request).await?;
+    if args.wait {
+        wait(&client, &plan).await?;
+    }
+    if !args.connection.json {
+        output::println(render_result(&plan, args.wait, scope));
+    }
+    Ok(())
+}
+
+/// Waits until the cluster no longer depends on any of the plan's drives.
+async fn wait(client: &Client, plan: &DrainPlan) -> anyhow::Result<()> {
+    let mut progress = Progress::new();
+    loop {
+        let status = client.call(endpoints::GET_STATUS, &Empty {}).await?;
+        let remaining: Vec<_> = status.drives.iter().filter(|drive| plan.drives.contains_key(&drive.id)).collect();
+        // A standalone server moves its operation log off a drive shortly after the data.
+        let standalone = status.nodes.len() == 1;
+        let holds_log = standalone && status.metadata.log_drives.iter().any(|drive| plan.drives.contains_key(drive));
+        if remaining.is_empty() && !holds_log {
+            return Ok(());
+        }
+        if let Some(drive) = remaining.iter().find(|drive| drive.state != DriveState::Draining) {
+            anyhow::bail!("the drain was interrupted: {} is now {}", drive.label, drive.state);
+        }
+        match status.repair.jobs.iter().find(|job| job.kind == JobKind::Drain && job.chunks_left > 0) {
+            Some(job) => progress.remaining(job.chunks_left, &jobs::summary(job)),
+            None if remaining.is_empty() => progress.message("moving the operation log"),
+            None => progress.message("checking for remaining data"),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn drive_names(plan: &DrainPlan) -> String {
+    let mut names: Vec<&str> = plan.drives.values().map(String::as_str).collect();
+    names.sort_unstable_by_key(|name| (name.len(), *name));
+    names.join(", ")
+}
+
+fn render_plan(plan: &DrainPlan) -> String {
+    let (names, chunks, size) = (drive_names(plan), counted(plan.chunks, "chunk"), bytes(plan.bytes));
+    if plan.undo {
+        return format!("Canceling the drain of {names}; {chunks} ({size}) will stay in place\n");
+    }
+    let mut text = Text::default();
+    text.line(format!("Draining {names}:"));
+    let time =
+        plan.seconds.map_or_else(String::new, |seconds| format!(", which takes {}", duration::estimate(seconds)));
+    text.line(format!("  {chunks} ({size}) will move to {}{time}", counted(plan.drives_remaining, "other drive")));
+    text.line(format!("  available space: {}", bytes(plan.headroom_bytes)));
+    text.line(format!(
+        "  data survives the loss of {} during and after the drain",
+        counted(plan.survives_drives, "drive")
+    ));
+    let (now, after) = (plan.survives_nodes_now, plan.survives_nodes_after);
+    if now > 0 {
+        text.line(format!("  data survives the loss of {} now, and of {after} afterwards", counted(now, "node")));
+    }
+    text.into()
+}
+
+fn render_result(plan: &DrainPlan, finished: bool, scope: Scope) -> String {
+    let names = drive_names(plan);
+    match (finished, scope) {
+        _ if plan.undo => format!("{names} is active again"),
+        (true, Scope::Node) => format!("drained {names}; the node keeps serving and voting until it is removed"),
+        (true, Scope::Drive) => format!("drained {names}: it can be unplugged and removed from the configuration"),
+        (false, _) => format!("started draining {names}: `cairn status` shows the progress, and --undo cancels it"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plan_shows_data_to_move_and_redundancy() {
+        let plan = DrainPlan {
+            drives: [("a1".to_owned(), "disk-3".to_owned())].into(),
+            undo: false,
+            chunks: 1200,
+            bytes: 3 << 30,
+            drives_remaining: 6,
+            headroom_bytes: 40 << 30,
+            seconds: Some(60),
+            survives_drives: 2,
+            survives_nodes_now: 1,
+            survives_nodes_after: 0,
+        };
+        let text = render_plan(&plan);
+        for expected in
+            ["disk-3", "1200 chunks (3.0 GiB) will move to 6 other", "about 60 s", "space: 40.0 GiB", "of 0 afterwards"]
+        {
+            assert!(text.contains(expected), "{expected:?} is missing in: {text}");
+        }
+        let standalone = render_plan(&DrainPlan { survives_nodes_now: 0, ..plan.clone() });
+        assert!(standalone.contains("2 drives during and after") && !standalone.contains("nodes"), "{standalone}");
+        assert!(render_result(&plan, true, Scope::Drive).contains("unplugged"));
+        assert!(!render_result(&plan, true, Scope::Node).contains("unplugged"));
+        let undone = render_plan(&DrainPlan { undo: true, ..plan });
+        assert!(undone.contains("Canceling") && !undone.contains("move"), "{undone}");
+    }
+}

@@ -1,0 +1,191 @@
+//! `cairn drive`: lists, adds, replaces, drains and identifies drives.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use cairn_admin_api::api::drive::{
+    AddDriveRequest, Drive, DriveLocation, DriveReport, EngineStats, IdentifyRequest, PhysicalDisk,
+};
+use cairn_admin_api::client::Client;
+use cairn_admin_api::{Empty, endpoints};
+use cairn_core::clock::SystemClock;
+use cairn_node::format::bytes;
+use clap::Subcommand;
+
+use super::drain::{self, DrainArgs};
+use crate::connection::ConnectionArgs;
+use crate::output::cluster::{drive_table, print_no_quorum};
+use crate::output::{self, Table, Text, or_dash};
+
+#[derive(Debug, Subcommand)]
+pub enum DriveCommand {
+    /// List drives with their state, usage, latency and scrub progress
+    ///
+    /// Exit code: 0 on success, 3 if there is no quorum and the list may be stale, 1 if no node responds.
+    #[command(after_help = "Example:\n  cairn drive ls")]
+    Ls(ConnectionArgs),
+    /// Add a drive to a running server or node
+    #[command(after_help = "Example:\n  cairn drive add /srv/disk-7 && cairn rebalance plan")]
+    Add {
+        /// An existing, empty directory on the new disk
+        new: PathBuf,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+    /// Replace a failed drive and rebuild its data
+    ///
+    /// Send this command to the node that has the new disk. The old drive is declared lost and cannot be used again.
+    #[command(
+        after_help = "Examples:\n  cairn drive replace disk-3 /srv/disk-7 --dir /var/lib/cairn\n  cairn drive replace disk-a /srv/disk-c --endpoint http://10.0.0.1:9000    # a cluster node"
+    )]
+    Replace {
+        /// The failed drive: its path (ADDRESS:PATH in a cluster), a unique suffix of the path, or its id
+        old: String,
+        /// An existing, empty directory on the new disk
+        new: PathBuf,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+    /// Move all data off a drive so that it can be removed
+    ///
+    /// Shows the plan and asks for confirmation. Reads and writes continue, and redundancy is not reduced. Fails if too few drives
+    /// or too little space would remain.
+    ///
+    /// Exit code: 0 on success, 1 if nothing was changed.
+    #[command(
+        after_help = "Examples:\n  cairn drive drain disk-3 --wait\n  cairn drive drain disk-3 --undo\n  cairn drive drain disk-3 --yes --json    # for scripts"
+    )]
+    Drain(DrainArgs),
+    /// Show a drive's filesystem, device, model and serial number
+    #[command(after_help = "Example:\n  cairn drive identify /srv/disk-3")]
+    Identify {
+        /// The drive: its path (ADDRESS:PATH in a cluster), a unique suffix of the path, or its id
+        drive: String,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+}
+
+pub async fn run(command: DriveCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        DriveCommand::Ls(args) => match args.client()?.call(endpoints::GET_STATUS, &Empty {}).await {
+            Ok(status) => output::print(args.json, &status.drives, render_list(&status.drives))?,
+            Err(error) => return print_no_quorum(args.json, error, |report| render_list(&report.drives)),
+        },
+        DriveCommand::Add { new, connection } => add(&connection, &new, None).await?,
+        DriveCommand::Replace { old, new, connection } => add(&connection, &new, Some(old)).await?,
+        DriveCommand::Drain(args) => drain::run(args, drain::Scope::Drive).await?,
+        DriveCommand::Identify { drive, connection } => {
+            let reports =
+                connection.client()?.call(endpoints::IDENTIFY_DRIVE, &IdentifyRequest { drive: drive.clone() }).await?;
+            match (reports.drives.first(), reports.unreachable.first_key_value()) {
+                (Some(report), _) => output::print(connection.json, report, render_location(report))?,
+                (None, Some((node, error))) => anyhow::bail!("the drive's node {node} is unreachable: {error}"),
+                (None, None) => anyhow::bail!("no node has drive {drive} open"),
+            }
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The path is only meaningful on one node, so this request never fails over.
+async fn add(connection: &ConnectionArgs, path: &Path, replaces: Option<String>) -> anyhow::Result<()> {
+    // The server has a different working directory.
+    let request = AddDriveRequest { path: std::path::absolute(path)?, replaces };
+    let targets = connection.local_targets()?;
+    anyhow::ensure!(
+        targets.len() == 1,
+        "several nodes run on this machine: select one with --endpoint (see `cairn node ls`)"
+    );
+    let added = Client::new(targets, SystemClock::start()).call(endpoints::ADD_DRIVE, &request).await?;
+    let mut text = Text::default();
+    let replaced =
+        added.replaced.as_ref().map_or_else(String::new, |old| format!(" and replaces {old}, which is lost"));
+    text.line(format!("{} is drive {}{replaced}", added.label, added.drive));
+    for note in &added.notes {
+        text.line(format!("  {note}"));
+    }
+    Ok(output::print(connection.json, &added, text.into())?)
+}
+
+/// The drive table, followed by engine statistics for the drives of the reporting node.
+fn render_list(drives: &[Drive]) -> String {
+    let local: Vec<_> = drives.iter().filter_map(|drive| Some((drive, drive.engine.as_ref()?))).collect();
+    let mut text = Text::default();
+    text.append(&drive_table(drives));
+    if local.is_empty() {
+        return text.into();
+    }
+    let mut table =
+        Table::new(&["DRIVE", "LIVE", "PREALLOCATED", "DEAD", "PUT p50/p99", "GET p50/p99", "ERRORS", "SCRUB"]);
+    for (drive, engine) in &local {
+        table.row(&[
+            &drive.label,
+            &bytes(engine.live_bytes),
+            &bytes(engine.free_bytes),
+            &bytes(engine.dead_bytes),
+            &latency(engine, "put"),
+            &latency(engine, "get"),
+            &drive.errors.to_string(),
+            &scrub_progress(engine),
+        ]);
+    }
+    text.line("");
+    text.append(&table.align_right(1..=6).render());
+    for (drive, engine) in local {
+        for warning in &engine.filesystem_warnings {
+            text.line(format!("The filesystem of {}: {warning}", drive.label));
+        }
+    }
+    text.into()
+}
+
+fn latency(engine: &EngineStats, operation: &str) -> String {
+    let millis = |micros: u64| micros as f64 / 1000.0;
+    let latency = engine.latencies.get(operation);
+    or_dash(latency.map(|latency| format!("{:.1}/{:.1} ms", millis(latency.p50_us), millis(latency.p99_us))))
+}
+
+fn scrub_progress(engine: &EngineStats) -> String {
+    let Some(scrub) = &engine.scrub else { return "not started".to_owned() };
+    let damaged = if scrub.damaged > 0 { format!(", {} damaged", scrub.damaged) } else { String::new() };
+    if scrub.finished {
+        return format!("pass {} done{damaged}", scrub.pass);
+    }
+    // Approximate, because the amount of live data changes during a pass.
+    let percent = (scrub.bytes * 100 / engine.live_bytes.max(1)).min(99);
+    format!("pass {}, {percent} %{damaged}", scrub.pass)
+}
+
+/// The drive's label, or else its id.
+pub fn report_name(report: &DriveReport) -> &str {
+    if report.label.is_empty() { &report.drive } else { &report.label }
+}
+
+fn render_location(report: &DriveReport) -> String {
+    let mut text = Text::default();
+    let mut field = |label: &str, value: String| text.line(format!("{label:<11} {value}"));
+    field("Drive", format!("{} ({})", report_name(report), report.drive));
+    field("Node", report.node.clone());
+    let Some(DriveLocation { directory, problem, mount, disks }) = &report.disk else { return text.into() };
+    let suffix = problem.as_ref().map_or_else(String::new, |problem| format!(": {problem}"));
+    field("Directory", format!("{}{suffix}", directory.display()));
+    if let Some(mount) = mount {
+        field(
+            "Filesystem",
+            format!("{} on {}, mounted at {}", mount.filesystem, mount.device, mount.mount_point.display()),
+        );
+    }
+    for PhysicalDisk { name, model, serial, bytes: size } in disks {
+        let serial = format!("serial {}", serial.as_deref().unwrap_or("unknown"));
+        let parts = [Some(name.clone()), model.clone(), Some(serial), size.map(bytes)];
+        field("Disk", parts.into_iter().flatten().collect::<Vec<_>>().join(", "));
+    }
+    if disks.is_empty() {
+        field(
+            "Disk",
+            if problem.is_some() { "not identified" } else { "not reported by the operating system" }.to_owned(),
+        );
+    }
+    text.into()
+}

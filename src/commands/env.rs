@@ -1,0 +1,23 @@
+//! `cairn env`: prints the environment variables with which S3 clients connect as root.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use cairn_admin_api::client::signature::REGION;
+
+use crate::connection::ConnectionArgs;
+use crate::output;
+
+pub fn run(args: &ConnectionArgs) -> anyhow::Result<ExitCode> {
+    let target = args.local_targets()?.into_iter().next().context("no local node serves S3")?;
+    let variables = BTreeMap::from([
+        ("AWS_ACCESS_KEY_ID", target.access_key),
+        ("AWS_SECRET_ACCESS_KEY", target.secret_key),
+        ("AWS_ENDPOINT_URL", target.endpoint),
+        ("AWS_DEFAULT_REGION", REGION.to_owned()),
+    ]);
+    let exports = variables.iter().map(|(name, value)| format!("export {name}='{}'\n", value.replace('\'', r"'\''")));
+    output::print(args.json, &variables, exports.collect())?;
+    Ok(ExitCode::SUCCESS)
+}

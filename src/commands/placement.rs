@@ -1,0 +1,94 @@
+//! `cairn placement explain`: shows the extents, stripes and chunks of an object.
+
+use std::process::ExitCode;
+
+use cairn_admin_api::api::placement::{Extent, Placement, PlacementRequest};
+use cairn_admin_api::endpoints;
+use cairn_node::format::bytes;
+use clap::Subcommand;
+
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Table, Text};
+
+#[derive(Debug, Subcommand)]
+pub enum PlacementCommand {
+    /// Show an object's extents and stripes, and the current and preferred drive of each chunk
+    #[command(
+        after_help = "Examples:\n  cairn placement explain photos/2026/summer.jpg\n  cairn placement explain photos/film.mkv --from 1073741824 --json"
+    )]
+    Explain {
+        /// An object or an extent id
+        #[arg(value_name = "BUCKET/KEY|EXTENT")]
+        subject: String,
+        /// Object version [default: the latest]
+        #[arg(long, value_name = "ID")]
+        version: Option<String>,
+        /// Start at this byte offset; up to 16 extents are shown at a time
+        #[arg(long, value_name = "BYTE", default_value_t = 0, hide_default_value = true)]
+        from: u64,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+}
+
+pub async fn run(command: PlacementCommand) -> anyhow::Result<ExitCode> {
+    let PlacementCommand::Explain { subject, version, from, connection } = command;
+    let placement =
+        connection.client()?.call(endpoints::GET_PLACEMENT, &PlacementRequest { subject, version, from }).await?;
+    output::print(connection.json, &placement, render(&placement))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn render(placement: &Placement) -> String {
+    let mut text = Text::default();
+    if let Some(object) = &placement.object {
+        let (key, size, class, profile) =
+            (object.key.escape_debug(), bytes(object.bytes), &object.class, &object.profile);
+        text.line(format!("{}/{key}, version {}: {size}, {class} ({profile})", object.bucket, object.version));
+        if object.bytes == 0 {
+            text.line("the object is empty and has no extents");
+        }
+    }
+    for extent in &placement.extents {
+        text.line("");
+        add_extent(&mut text, extent);
+    }
+    if let Some(next) = placement.next {
+        text.line(format!("\nthere are more extents: continue with --from {next}"));
+    }
+    text.into()
+}
+
+fn add_extent(text: &mut Text, Extent { id, offset, length, references, stripe }: &Extent) {
+    let shared = if *references > 1 { format!(", {references} references") } else { String::new() };
+    text.line(format!("bytes {offset} to {}: extent {id}{shared}", offset + length.saturating_sub(1)));
+    let Some(stripe) = stripe else {
+        return text.line("  inline: stored and replicated with the metadata until it is packed into a stripe");
+    };
+    let redundancy = match stripe.survives {
+        None => "currently unreadable".to_owned(),
+        Some(losses) => format!("survives the loss of {losses} chunks"),
+    };
+    text.line(format!(
+        "  stripe {}: {} chunks of {}, {} live extents ({}); {redundancy}",
+        stripe.id,
+        stripe.geometry,
+        bytes(stripe.chunk_bytes),
+        stripe.live_extents,
+        bytes(stripe.live_bytes)
+    ));
+    let mut table = Table::new(&["  CHUNK", "DRIVE", "STATE", "NODE", "ZONE", "PRESENCE", "PREFERRED DRIVE"]);
+    for chunk in &stripe.chunks {
+        let problem = chunk.problem.as_ref().map_or_else(String::new, |problem| format!(" ({problem})"));
+        table.row(&[
+            &format!("  {} {}", chunk.position, chunk.kind),
+            &chunk.label,
+            &chunk.state.to_string(),
+            &chunk.node,
+            &chunk.zone,
+            &format!("{}{problem}", chunk.presence),
+            chunk.ring_drive.as_deref().unwrap_or("same"),
+        ]);
+    }
+    text.append(&table.render());
+}

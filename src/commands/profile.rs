@@ -1,0 +1,143 @@
+//! `cairn profile`: lists and changes storage profiles, and assigns them to buckets.
+
+use std::process::ExitCode;
+
+use cairn_admin_api::api::profile::{
+    ApplyProfileRequest, ProfilePlan, ProfilePlanRequest, Profiles, PutProfileRequest,
+};
+use cairn_admin_api::{Empty, endpoints};
+use cairn_node::format::bytes;
+use clap::{Args, Subcommand};
+
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Table, Text, duration};
+
+#[derive(Debug, Subcommand)]
+pub enum ProfileCommand {
+    /// List profiles, and the buckets that do not use STANDARD
+    #[command(after_help = "Example:\n  cairn profile ls")]
+    Ls(ConnectionArgs),
+    /// Add a profile: a storage class with its erasure-coding geometry
+    #[command(after_help = "Example:\n  cairn profile add NARROW 2+2")]
+    Add {
+        /// Storage class name (uppercase letters, digits and underscores)
+        class: String,
+        #[command(flatten)]
+        args: GeometryArgs,
+    },
+    /// Change the geometry of STANDARD. Existing data keeps its geometry until it is re-encoded
+    #[command(after_help = "Example:\n  cairn profile set-default 6+3 --yes")]
+    SetDefault(GeometryArgs),
+    /// Assign a profile to a bucket and re-encode its objects in the background
+    ///
+    /// Shows the plan and asks for confirmation. The bucket stays available.
+    #[command(
+        after_help = "Examples:\n  cairn profile apply photos NARROW\n  cairn profile apply photos STANDARD --yes    # change it back"
+    )]
+    Apply {
+        /// Bucket name
+        bucket: String,
+        /// Storage class
+        class: String,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct GeometryArgs {
+    /// Number of data and parity chunks
+    #[arg(value_name = "K+M")]
+    geometry: String,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+pub async fn run(command: ProfileCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        ProfileCommand::Ls(args) => {
+            let profiles = args.client()?.call(endpoints::LIST_PROFILES, &Empty {}).await?;
+            output::print(args.json, &profiles, render(&profiles))?;
+        }
+        ProfileCommand::Add { class, args } => put(class, args).await?,
+        ProfileCommand::SetDefault(args) => put("STANDARD".to_owned(), args).await?,
+        ProfileCommand::Apply { bucket, class, yes, connection } => apply(&connection, bucket, class, yes).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Adds a profile, or changes its geometry after confirmation.
+async fn put(class: String, GeometryArgs { geometry, yes, connection }: GeometryArgs) -> anyhow::Result<()> {
+    let client = connection.client()?;
+    let existing = client.call(endpoints::LIST_PROFILES, &Empty {}).await?.profiles;
+    if let Some(current) = existing.iter().find(|profile| profile.class == class && profile.geometry != geometry) {
+        eprintln!("{class} will change from {} to {geometry}. This applies to new writes.", current.geometry);
+        eprintln!(
+            "Existing stripes that are narrower than {geometry} are re-encoded once the set of drives has been stable for a day."
+        );
+        output::confirm(yes, "Continue?")?;
+    }
+    let request = PutProfileRequest { class, geometry, allow_lower_redundancy: true };
+    let profiles = client.call(endpoints::PUT_PROFILE, &request).await?;
+    Ok(output::print(connection.json, &profiles, render(&profiles))?)
+}
+
+async fn apply(connection: &ConnectionArgs, bucket: String, class: String, yes: bool) -> anyhow::Result<()> {
+    let client = connection.client()?;
+    let plan = client
+        .call(endpoints::PLAN_PROFILE, &ProfilePlanRequest { bucket: bucket.clone(), class: class.clone() })
+        .await?;
+    eprint!("{}", render_plan(&plan));
+    if let Some(reason) = plan.refused {
+        anyhow::bail!(reason);
+    }
+    output::confirm(yes, "Continue?")?;
+    let text = format!("{bucket} now uses {class}; `cairn profile ls` shows when all its objects are re-encoded\n");
+    let request = ApplyProfileRequest { bucket, class, allow_lower_redundancy: true };
+    Ok(output::print(connection.json, &client.call(endpoints::APPLY_PROFILE, &request).await?, text)?)
+}
+
+fn render_plan(plan: &ProfilePlan) -> String {
+    let ProfilePlan { bucket, class, geometry, current, survives, .. } = plan;
+    let (read, written, free) = (bytes(plan.bytes), bytes(plan.written_bytes), bytes(plan.free_bytes));
+    let warning = if plan.lowers_redundancy { ", which is FEWER THAN WITH STANDARD" } else { "" };
+    let mut text = Text::default();
+    text.line(format!("{bucket} will change from {current} to {class} ({geometry})"));
+    text.line(format!(
+        "  up to {read} will be re-encoded into {written}; {free} is free, and the old data is reclaimed afterwards"
+    ));
+    text.line(format!("  this takes about {} on idle drives", duration::elapsed(plan.seconds)));
+    text.line(format!("  once re-encoded, an object survives {survives} drive failures{warning}"));
+    text.into()
+}
+
+fn render(profiles: &Profiles) -> String {
+    let mut table = Table::new(&["CLASS", "GEOMETRY", "SURVIVES", "OVERHEAD"]);
+    for profile in &profiles.profiles {
+        table.row(&[
+            &profile.class,
+            &profile.geometry,
+            &format!("{} drives", profile.survives),
+            &format!("{:.2}", profile.overhead),
+        ]);
+    }
+    let mut text = Text::default();
+    text.append(&table.render());
+    for bucket in &profiles.buckets {
+        let state =
+            if bucket.reencoded { "" } else { "; re-encoding existing objects, or waiting for uploads in progress" };
+        text.line(format!("bucket {} uses {}{state}", bucket.bucket, bucket.class));
+    }
+    if let Some(proposed) = &profiles.proposed {
+        text.line(format!(
+            "{proposed} is recommended for this number of drives: `cairn profile set-default {proposed}`"
+        ));
+    }
+    text.into()
+}

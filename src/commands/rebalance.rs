@@ -1,0 +1,173 @@
+//! `cairn rebalance`: moves chunks to the drives that the placement ring currently selects.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use cairn_admin_api::api::rebalance::{RebalancePlan, RebalanceRequest};
+use cairn_admin_api::api::repair::{JobKind, RepairCommand};
+use cairn_admin_api::client::Client;
+use cairn_admin_api::{Empty, endpoints};
+use cairn_node::format::bytes;
+use clap::Subcommand;
+use serde::Serialize;
+
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Progress, Table, duration, jobs};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Subcommand)]
+pub enum RebalanceCommand {
+    /// Show how much data a rebalance would move
+    #[command(after_help = "Examples:\n  cairn rebalance plan\n  cairn rebalance plan --json")]
+    Plan(ConnectionArgs),
+    /// Start a rebalance
+    ///
+    /// Shows the plan and asks for confirmation. The rebalance continues across restarts, has lower priority than clients and rebuilds,
+    /// and does not use a drive's reserved space.
+    #[command(
+        after_help = "Examples:\n  cairn rebalance apply --wait\n  cairn rebalance apply --yes --json    # for scripts"
+    )]
+    Apply {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        /// Wait until the rebalance finishes or is stopped
+        #[arg(long)]
+        wait: bool,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+    /// Stop the rebalance, leaving the remaining data in place
+    #[command(after_help = "Example:\n  cairn rebalance stop")]
+    Stop(ConnectionArgs),
+}
+
+/// The JSON output: the plan with its estimated duration.
+#[derive(Serialize)]
+struct TimedPlan<'a> {
+    #[serde(flatten)]
+    plan: &'a RebalancePlan,
+    seconds: Option<u64>,
+}
+
+pub async fn run(command: RebalanceCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        RebalanceCommand::Plan(args) => drop(print_plan(&args.client()?, args.json).await?),
+        RebalanceCommand::Apply { yes, wait, connection } => {
+            let client = connection.client()?;
+            if print_plan(&client, connection.json).await?.chunks_moving == 0 {
+                return Ok(ExitCode::SUCCESS);
+            }
+            output::confirm(yes, "Continue?")?;
+            client.call(endpoints::CONTROL_REPAIR, &RepairCommand::StartRebalance).await?;
+            let result = if wait {
+                wait_until_done(&client).await?;
+                "The rebalance has finished or was stopped"
+            } else {
+                "The rebalance has started: `cairn repair status` shows its progress, and `cairn rebalance stop` stops it"
+            };
+            if !connection.json {
+                output::println(result);
+            }
+        }
+        RebalanceCommand::Stop(args) => {
+            args.client()?.call(endpoints::CONTROL_REPAIR, &RepairCommand::StopRebalance).await?;
+            output::print(
+                args.json,
+                &serde_json::json!({ "rebalancing": false }),
+                "The rebalance is stopped\n".to_owned(),
+            )?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Fetches all pages of the plan and prints their sum.
+async fn print_plan(client: &Client, json: bool) -> anyhow::Result<RebalancePlan> {
+    let mut plan = RebalancePlan::default();
+    loop {
+        let request = RebalanceRequest { after: plan.next.take() };
+        plan.merge(client.call(endpoints::PLAN_REBALANCE, &request).await?);
+        if plan.next.is_none() {
+            output::print(json, &TimedPlan { plan: &plan, seconds: plan.seconds() }, render(&plan))?;
+            return Ok(plan);
+        }
+    }
+}
+
+async fn wait_until_done(client: &Client) -> anyhow::Result<()> {
+    let mut progress = Progress::new();
+    loop {
+        let repair = client.call(endpoints::GET_STATUS, &Empty {}).await?.repair;
+        if !repair.rebalancing {
+            return Ok(());
+        }
+        match repair.jobs.iter().find(|job| job.kind == JobKind::Rebalance && job.chunks_left > 0) {
+            Some(job) => progress.remaining(job.chunks_left, &jobs::summary(job)),
+            None => progress.message("checking for remaining data"),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn render(plan: &RebalancePlan) -> String {
+    if plan.chunks_moving == 0 {
+        return "The data is already balanced\n".to_owned();
+    }
+    let mut table = Table::new(&["DRIVE", "BEFORE", "IN", "OUT", "AFTER", ""]);
+    for drive in &plan.drives {
+        let after = (drive.bytes + drive.incoming_bytes).saturating_sub(drive.outgoing_bytes);
+        table.row(&[
+            &drive.label,
+            &bytes(drive.bytes),
+            &bytes(drive.incoming_bytes),
+            &bytes(drive.outgoing_bytes),
+            &bytes(after),
+            if drive.has_room() { "" } else { "not enough space" },
+        ]);
+    }
+    let time =
+        plan.seconds().map_or_else(String::new, |seconds| format!(", which takes {}", duration::estimate(seconds)));
+    format!(
+        "{} of {} chunks ({}) will move{time}. Redundancy is not reduced.\n\n{}",
+        plan.chunks_moving,
+        plan.chunks,
+        bytes(plan.bytes_moving),
+        table.align_right(1..=4).render()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_admin_api::api::rebalance::DriveShare;
+
+    use super::*;
+
+    #[test]
+    fn plan_shows_the_change_for_each_drive() {
+        let share = |label: &str, incoming_bytes, outgoing_bytes| DriveShare {
+            label: label.to_owned(),
+            bytes: 8 << 20,
+            incoming_bytes,
+            outgoing_bytes,
+            ..DriveShare::default()
+        };
+        let drives = vec![share("disk-1", 0, 1 << 20), share("disk-7", 1 << 20, 0)];
+        let plan = RebalancePlan {
+            chunks: 70,
+            chunks_moving: 10,
+            bytes_moving: 1 << 20,
+            bytes_per_second: Some(400_000),
+            drives,
+            next: None,
+        };
+        let text = render(&plan);
+        for expected in
+            ["10 of 70 chunks (1.0 MiB) will move, which takes about 3 s", "7.0 MiB", "9.0 MiB", "not enough space"]
+        {
+            assert!(text.contains(expected), "{expected:?} is missing in:\n{text}");
+        }
+        assert!(render(&RebalancePlan { chunks_moving: 0, ..plan }).contains("already balanced"));
+    }
+}

@@ -1,0 +1,211 @@
+//! `cairn repair`: shows repair progress, and pauses, resumes and throttles it.
+
+use std::process::ExitCode;
+
+use cairn_admin_api::api::repair::{self, Job, RepairStatus, Throttle};
+use cairn_admin_api::{Empty, endpoints};
+use cairn_loadgen::quantity::parse_size;
+use cairn_node::format::bytes;
+use clap::{Args, Subcommand};
+
+use super::quarantine::{self, QuarantineCommand};
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Table, Text, duration, jobs, or_dash};
+
+#[derive(Debug, Subcommand)]
+pub enum RepairCommand {
+    /// Show the progress of repair jobs, or what they are waiting for
+    #[command(after_help = "Examples:\n  cairn repair status\n  cairn repair status --json")]
+    Status(ConnectionArgs),
+    /// Pause all data movement
+    ///
+    /// Degraded objects stay degraded until repair is resumed. Garbage collection continues. The pause persists across restarts.
+    #[command(after_help = "Example:\n  cairn repair pause")]
+    Pause(ConnectionArgs),
+    /// Resume repair
+    #[command(after_help = "Example:\n  cairn repair resume")]
+    Resume(ConnectionArgs),
+    /// Limit the rate of data movement
+    ///
+    /// By default repair slows down when client latency rises, but rebuilds data that has no redundancy left at 64 MiB/s or more.
+    /// An explicit limit applies to all jobs. Omitted settings are unchanged, and settings persist across restarts.
+    #[command(
+        after_help = "Examples:\n  cairn repair throttle --bytes-per-second 100MiB\n  cairn repair throttle --bytes-per-second none --automatic off    # full speed"
+    )]
+    Throttle(ThrottleArgs),
+    /// Start a repair scan now
+    #[command(after_help = "Example:\n  cairn repair run && cairn repair status")]
+    Run(ConnectionArgs),
+    /// List or purge chunks that were written after the point to which the metadata was rolled back
+    #[command(subcommand, after_help = "Examples:\n  cairn repair quarantine ls\n  cairn repair quarantine purge")]
+    Quarantine(QuarantineCommand),
+}
+
+#[derive(Debug, Args)]
+pub struct ThrottleArgs {
+    /// Maximum rate, such as 100MiB, or none
+    #[arg(long, value_name = "SIZE|none", value_parser = parse_rate_limit, required_unless_present = "automatic")]
+    bytes_per_second: Option<RateLimit>,
+    /// Slow down when client latency rises
+    #[arg(long, value_name = "on|off", value_parser = parse_switch)]
+    automatic: Option<bool>,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+/// Bytes per second, or `None` for no limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct RateLimit(Option<u64>);
+
+fn parse_rate_limit(text: &str) -> Result<RateLimit, String> {
+    match text {
+        "none" => Ok(RateLimit(None)),
+        _ => match parse_size(text)? {
+            0 => Err("the limit must be above zero; to stop repair, use `cairn repair pause`".to_owned()),
+            size => Ok(RateLimit(Some(size))),
+        },
+    }
+}
+
+fn parse_switch(text: &str) -> Result<bool, String> {
+    match text {
+        "on" => Ok(true),
+        "off" => Ok(false),
+        _ => Err("expected on or off".to_owned()),
+    }
+}
+
+/// Sends the command, if it changes something, and prints the resulting status.
+pub async fn run(command: RepairCommand) -> anyhow::Result<ExitCode> {
+    let (connection, request) = match command {
+        RepairCommand::Quarantine(command) => return quarantine::run(command).await,
+        RepairCommand::Status(connection) => (connection, None),
+        RepairCommand::Pause(connection) => (connection, Some(repair::RepairCommand::Pause)),
+        RepairCommand::Resume(connection) => (connection, Some(repair::RepairCommand::Resume)),
+        RepairCommand::Run(connection) => (connection, Some(repair::RepairCommand::Run)),
+        RepairCommand::Throttle(args) => {
+            let status = args.connection.client()?.call(endpoints::GET_STATUS, &Empty {}).await?;
+            let request = throttle_request(&status.repair.throttle, &args);
+            (args.connection, Some(request))
+        }
+    };
+    let client = connection.client()?;
+    if let Some(request) = request {
+        client.call(endpoints::CONTROL_REPAIR, &request).await?;
+    }
+    let repair = client.call(endpoints::GET_STATUS, &Empty {}).await?.repair;
+    output::print(connection.json, &repair, render(&repair))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Settings without a flag keep their current value.
+fn throttle_request(current: &Throttle, args: &ThrottleArgs) -> repair::RepairCommand {
+    repair::RepairCommand::Throttle {
+        bytes_per_second: args.bytes_per_second.map_or(current.bytes_per_second_max, |limit| limit.0),
+        automatic: args.automatic.unwrap_or(current.automatic),
+    }
+}
+
+fn render(repair: &RepairStatus) -> String {
+    let mut text = Text::default();
+    if repair.paused {
+        text.line("Repair is paused: run `cairn repair resume` to continue");
+    }
+    text.line(render_throttle(&repair.throttle));
+    if let Some(failure) = repair.last_failure.as_ref().filter(|_| repair.failures > 0) {
+        text.line(format!("{} steps failed and were rescheduled; last error: {failure}", repair.failures));
+    }
+    if repair.jobs.is_empty() {
+        text.line("Nothing to do");
+        return text.into();
+    }
+    if !repair.paused && jobs::all_blocked(&repair.jobs) {
+        text.line("No data is being moved: all jobs are waiting, for the reasons below");
+    }
+    text.line("");
+    text.append(&job_table(&repair.jobs));
+    text.into()
+}
+
+fn rate(bytes_per_second: u64) -> String {
+    format!("{}/s", bytes(bytes_per_second))
+}
+
+fn render_throttle(throttle: &Throttle) -> String {
+    let limit = throttle.bytes_per_second_max.map_or_else(|| "none".to_owned(), rate);
+    if !throttle.automatic {
+        return format!("Rate limit: {limit}; automatic throttling: off");
+    }
+    let current = throttle.bytes_per_second_now.map_or_else(String::new, |now| format!(", currently {}", rate(now)));
+    let latency = throttle
+        .client_latency_percent
+        .map_or_else(String::new, |percent| format!(" (client latency is {percent} % of normal)"));
+    format!("Rate limit: {limit}; automatic throttling: on{current}{latency}")
+}
+
+fn job_table(jobs: &[Job]) -> String {
+    let mut table = Table::new(&["JOB", "DONE", "", "LEFT", "", "SPEED", "TIME LEFT"]);
+    for job in jobs {
+        let time_left = match &job.blocked_by {
+            Some(reason) => format!("waiting: {reason}"),
+            None => or_dash(job.seconds_left.map(duration::estimate)),
+        };
+        table.row(&[
+            &job.kind.to_string(),
+            &job.chunks_done.to_string(),
+            &bytes(job.bytes_done),
+            &job.chunks_left.to_string(),
+            &bytes(job.bytes_left),
+            &or_dash(job.bytes_per_second.map(rate)),
+            &time_left,
+        ]);
+    }
+    table.align_right(1..=5).render()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::{Command, parse};
+
+    fn throttle_args(flags: &str) -> Result<ThrottleArgs, clap::Error> {
+        match parse(format!("cairn repair throttle {flags}").trim_end())? {
+            Command::Repair(RepairCommand::Throttle(args)) => Ok(args),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn throttle_requires_a_valid_setting() {
+        let settings = |flags| throttle_args(flags).map(|args| (args.bytes_per_second, args.automatic)).ok();
+        assert_eq!(settings("--bytes-per-second 1MiB"), Some((Some(RateLimit(Some(1 << 20))), None)));
+        assert_eq!(settings("--bytes-per-second none --automatic off"), Some((Some(RateLimit(None)), Some(false))));
+        for invalid in ["", "--bytes-per-second 0", "--automatic perhaps"] {
+            assert_eq!(settings(invalid), None, "{invalid}");
+        }
+    }
+
+    #[test]
+    fn omitted_throttle_settings_are_kept() {
+        let current = Throttle { bytes_per_second_max: Some(5), automatic: false, ..Throttle::default() };
+        let request = |flags| throttle_request(&current, &throttle_args(flags).unwrap());
+        assert_eq!(
+            request("--automatic on"),
+            repair::RepairCommand::Throttle { bytes_per_second: Some(5), automatic: true }
+        );
+        assert_eq!(
+            request("--bytes-per-second none"),
+            repair::RepairCommand::Throttle { bytes_per_second: None, automatic: false }
+        );
+    }
+
+    #[test]
+    fn throttle_line_shows_limit_and_current_rate() {
+        let mut throttle = Throttle { automatic: true, ..Throttle::default() };
+        assert_eq!(render_throttle(&throttle), "Rate limit: none; automatic throttling: on");
+        (throttle.bytes_per_second_max, throttle.bytes_per_second_now) = (Some(100 << 20), Some(8 << 20));
+        throttle.client_latency_percent = Some(180);
+        let expected = "Rate limit: 100.0 MiB/s; automatic throttling: on, currently 8.0 MiB/s (client latency is 180 % of normal)";
+        assert_eq!(render_throttle(&throttle), expected);
+    }
+}

@@ -1,0 +1,72 @@
+//! `cairn unreadable`: lists unreadable object versions, printing each page as it arrives.
+
+use std::io::Write as _;
+use std::process::ExitCode;
+
+use cairn_admin_api::api::unreadable::{UnreadableRequest, UnreadableVersion};
+use cairn_admin_api::endpoints;
+use cairn_node::format::bytes;
+use clap::Args;
+
+use crate::connection::ConnectionArgs;
+use crate::output;
+
+#[derive(Debug, Args)]
+pub struct UnreadableArgs {
+    /// List only the objects of this bucket
+    bucket: Option<String>,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+pub async fn run(UnreadableArgs { bucket, connection }: UnreadableArgs) -> anyhow::Result<ExitCode> {
+    let (client, mut out) = (connection.client()?, std::io::stdout());
+    let mut request = UnreadableRequest { bucket, after: None };
+    let (mut count, mut truncated) = (0, false);
+    loop {
+        let page = client.call(endpoints::LIST_UNREADABLE, &request).await?;
+        for version in &page.versions {
+            writeln!(out, "{}", if connection.json { serde_json::to_string(version)? } else { render(version) })?;
+        }
+        count += page.versions.len();
+        truncated |= page.truncated;
+        request.after = page.next;
+        if request.after.is_none() {
+            break;
+        }
+    }
+    match (count, truncated) {
+        _ if connection.json => {}
+        (0, false) => writeln!(out, "all objects are readable")?,
+        (_, false) => writeln!(out, "{count} versions cannot be read")?,
+        (_, true) => writeln!(out, "at least {count} versions cannot be read")?,
+    }
+    Ok(output::exit_code(count == 0))
+}
+
+fn render(unreadable: &UnreadableVersion) -> String {
+    let UnreadableVersion { bucket, key, version, latest, reason, .. } = unreadable;
+    let version = if *latest { String::new() } else { format!(" (version {version})") };
+    format!("{reason:<12} {:>10}  {bucket}/{}{version}", bytes(unreadable.bytes), output::escape(key))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_characters_in_keys_are_escaped() {
+        let mut version = UnreadableVersion {
+            bucket: "photos".into(),
+            key: "a\nb\u{1b}[31m".into(),
+            version: "null".into(),
+            latest: true,
+            bytes: 2048,
+            modified: String::new(),
+            reason: "lost".into(),
+        };
+        assert_eq!(render(&version), "lost            2.0 KiB  photos/a\\nb\\u{1b}[31m");
+        version.latest = false;
+        assert!(render(&version).ends_with(" (version null)"));
+    }
+}

@@ -1,0 +1,128 @@
+//! Logging to standard error. `CAIRN_LOG` sets the filter as `level,target=level` (default: warnings), and `CAIRN_LOG_FORMAT=json` selects JSON
+//! Lines.
+//!
+//! An event logged during a request carries the request's `x-amz-request-id`. The id is looked up when the event is
+//! formatted; a span would add a cost to every request, although few log anything.
+
+use std::fmt;
+use std::io::IsTerminal;
+
+use cairn_gateway::request_id;
+use tracing::{Event, Subscriber};
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::registry::LookupSpan;
+use tracing_subscriber::util::SubscriberInitExt as _;
+
+/// s3s logs every rejected request as an error; the gateway logs those itself. openraft warns about every call to an
+/// unreachable node, several times a second; the metadata node reports what matters. chitchat reports process exit as a
+/// socket error.
+const DEFAULT_FILTER: &str = "warn,s3s=off,openraft=off,chitchat=off";
+
+/// Wraps a formatter and appends the current request id.
+struct WithRequestId<F> {
+    format: F,
+    json: bool,
+}
+
+impl<S, N, F> FormatEvent<S, N> for WithRequestId<F>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+    F: FormatEvent<S, N>,
+{
+    fn format_event(&self, context: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+        let Some(id) = request_id::current() else { return self.format.format_event(context, writer, event) };
+        let mut line = String::new();
+        self.format.format_event(context, Writer::new(&mut line), event)?;
+        let line = line.trim_end();
+        match line.strip_suffix('}').filter(|_| self.json) {
+            Some(prefix) => writeln!(writer, "{prefix},\"request\":\"{id}\"}}"),
+            None => writeln!(writer, "{line} request={id}"),
+        }
+    }
+}
+
+/// Installs the global subscriber.
+pub fn init() {
+    let filter = std::env::var("CAIRN_LOG").ok().and_then(|filter| filter.parse::<Targets>().ok());
+    let filter = filter.unwrap_or_else(|| DEFAULT_FILTER.parse().expect("the default filter is valid"));
+    // Otherwise the subscriber panics when standard error is closed.
+    let builder = tracing_subscriber::fmt().log_internal_errors(false);
+    let builder = builder.with_max_level(LevelFilter::TRACE).with_writer(std::io::stderr);
+    let builder = builder.with_ansi(std::io::stderr().is_terminal());
+    if std::env::var_os("CAIRN_LOG_FORMAT").is_some_and(|format| format == "json") {
+        builder
+            .json()
+            .flatten_event(true)
+            .with_span_list(false)
+            .map_event_format(|format| WithRequestId { format, json: true })
+            .finish()
+            .with(filter)
+            .init();
+    } else {
+        builder.map_event_format(|format| WithRequestId { format, json: false }).finish().with(filter).init();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::sync::{Arc, Mutex};
+
+    use cairn_core::NodeId;
+    use cairn_core::entropy::SeededEntropy;
+    use cairn_gateway::request_id::RequestIds;
+
+    use super::*;
+
+    #[derive(Clone, Default)]
+    struct Lines(Arc<Mutex<Vec<u8>>>);
+
+    impl Write for Lines {
+        fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+            self.0.lock().unwrap().write(bytes)
+        }
+
+        fn flush(&mut self) -> std::io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test]
+    async fn only_events_inside_a_request_carry_its_id() {
+        let id = RequestIds::new(NodeId(1), &*SeededEntropy::new(1)).next();
+        for json in [false, true] {
+            let lines = Lines::default();
+            let to = lines.clone();
+            let plain = tracing_subscriber::fmt().with_writer(move || to.clone()).with_ansi(false);
+            let logged = || tracing::warn!(drive = 7, "it fails");
+            let both = async {
+                logged();
+                request_id::scope(id, async { logged() }).await;
+            };
+            let _guard = if json {
+                let format = plain.json().flatten_event(true);
+                tracing::subscriber::set_default(
+                    format.map_event_format(|format| WithRequestId { format, json }).finish(),
+                )
+            } else {
+                tracing::subscriber::set_default(
+                    plain.map_event_format(|format| WithRequestId { format, json }).finish(),
+                )
+            };
+            both.await;
+            let text = String::from_utf8(lines.0.lock().unwrap().clone()).unwrap();
+            let [other, in_request] = text.lines().collect::<Vec<_>>().try_into().unwrap();
+            assert!(!other.contains(&id.to_string()), "{other}");
+            if json {
+                let in_request: serde_json::Value = serde_json::from_str(in_request).unwrap();
+                assert_eq!((&in_request["request"], &in_request["drive"]), (&id.to_string().into(), &7.into()));
+            } else {
+                assert!(in_request.ends_with(&format!("it fails drive=7 request={id}")), "{in_request}");
+            }
+        }
+    }
+}

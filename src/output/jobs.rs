@@ -1,0 +1,62 @@
+//! Describes repair jobs.
+
+use cairn_admin_api::api::repair::{Job, JobKind};
+use cairn_node::format::bytes;
+
+use super::duration;
+
+/// The jobs that have work left, except garbage collection, which normally waits for its grace period.
+pub fn active(jobs: &[Job]) -> impl Iterator<Item = &Job> {
+    jobs.iter().filter(|job| job.chunks_left > 0 && job.kind != JobKind::Collect)
+}
+
+/// Whether there are active jobs and all of them are blocked.
+pub fn all_blocked(jobs: &[Job]) -> bool {
+    active(jobs).next().is_some() && active(jobs).all(|job| job.blocked_by.is_some())
+}
+
+/// For example, `drain: 120 chunks left (1.2 GiB), 80.0 MiB/s, about 15 s`.
+pub fn summary(job: &Job) -> String {
+    let unit = match job.kind {
+        JobKind::Rebuild | JobKind::Drain | JobKind::Rebalance | JobKind::Collect => "chunks",
+        JobKind::Recode | JobKind::Compact => "stripes",
+        JobKind::Profile => "objects",
+        JobKind::Pack => "small objects",
+    };
+    let outlook = match (&job.blocked_by, job.bytes_per_second, job.seconds_left) {
+        (Some(reason), ..) => format!(", waiting: {reason}"),
+        (None, Some(rate), Some(seconds)) => format!(", {}/s, {}", bytes(rate), duration::estimate(seconds)),
+        _ => String::new(),
+    };
+    format!("{}: {} {unit} left ({}){outlook}", job.kind, job.chunks_left, bytes(job.bytes_left))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn summary_shows_estimate_or_blocking_reason() {
+        let job = Job {
+            kind: JobKind::Drain,
+            chunks_done: 3,
+            bytes_done: 3 << 20,
+            chunks_left: 120,
+            bytes_left: 120 << 20,
+            bytes_per_second: Some(8 << 20),
+            seconds_left: Some(15),
+            blocked_by: None,
+        };
+        assert_eq!(summary(&job), "drain: 120 chunks left (120.0 MiB), 8.0 MiB/s, about 15 s");
+        let stalled = Job { bytes_per_second: None, seconds_left: None, ..job.clone() };
+        assert_eq!(summary(&stalled), "drain: 120 chunks left (120.0 MiB)");
+        let blocked = Job { blocked_by: Some("no drive has space".to_owned()), ..job };
+        assert_eq!(summary(&blocked), "drain: 120 chunks left (120.0 MiB), waiting: no drive has space");
+        assert!(
+            all_blocked(std::slice::from_ref(&blocked))
+                && !all_blocked(&[blocked.clone(), stalled])
+                && !all_blocked(&[])
+        );
+        assert_eq!(active(&[Job { chunks_left: 0, ..blocked }]).count(), 0);
+    }
+}
