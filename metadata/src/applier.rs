@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use cairn_core::LogIndex;
 use cairn_state_machine::rows::cluster::ClusterRow;
-use cairn_state_machine::{FUNCTION_NEVER_RAISED, Outcome, Row, RowError, RowSource, Table};
+use cairn_state_machine::{Outcome, Row, RowError, RowSource, Table};
 
 use crate::applied::{Applied, Step};
 use crate::config::NodeConfig;
@@ -32,7 +32,7 @@ pub(crate) enum Content<'a> {
 /// this node supports.
 pub(crate) fn entries_of(rows: &dyn RowSource, config: &NodeConfig) -> Result<u8, RowError> {
     let row = ClusterRow::get(rows, &())?;
-    Ok(row.map_or(config.function, |row| row.function.max(FUNCTION_NEVER_RAISED)))
+    Ok(row.map_or(config.function, |row| row.function))
 }
 
 #[derive(Debug)]

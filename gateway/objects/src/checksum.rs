@@ -4,12 +4,13 @@ pub mod combine;
 pub mod lane_scheduler;
 pub(crate) mod stream_hasher;
 
+use std::hash::Hasher as _;
+
 use cairn_md5::Md5;
 use cairn_state_machine::rows::object::{Checksum, ChecksumKind};
 use sha1::Sha1;
 use sha2::{Digest as _, Sha256, Sha512};
-use xxhash_rust::xxh3::Xxh3;
-use xxhash_rust::xxh64::Xxh64;
+use twox_hash::{XxHash3_64, XxHash3_128, XxHash64};
 
 /// The supported algorithms, with their header names and digest lengths.
 const KINDS: [(ChecksumKind, &str, usize); 10] = [
@@ -43,9 +44,9 @@ pub(crate) enum ChecksumHasher {
     Sha1(Sha1),
     Sha256(Sha256),
     Sha512(Sha512),
-    XxHash64(Xxh64),
-    XxHash3(Box<Xxh3>),
-    XxHash128(Box<Xxh3>),
+    XxHash64(XxHash64),
+    XxHash3(Box<XxHash3_64>),
+    XxHash128(Box<XxHash3_128>),
 }
 
 impl ChecksumHasher {
@@ -55,7 +56,7 @@ impl ChecksumHasher {
             (ChecksumKind::Md5, None) => Self::Md5(Md5::default()),
             (ChecksumKind::Sha1, None) => Self::Sha1(Sha1::new()),
             (ChecksumKind::Sha512, None) => Self::Sha512(Sha512::new()),
-            (ChecksumKind::XxHash64, None) => Self::XxHash64(Xxh64::new(0)),
+            (ChecksumKind::XxHash64, None) => Self::XxHash64(XxHash64::with_seed(0)),
             (ChecksumKind::XxHash3, None) => Self::XxHash3(Box::default()),
             (ChecksumKind::XxHash128, None) => Self::XxHash128(Box::default()),
             (_, None) => Self::Sha256(Sha256::new()),
@@ -69,8 +70,9 @@ impl ChecksumHasher {
             Self::Sha1(sha1) => sha1.update(bytes),
             Self::Sha256(sha256) => sha256.update(bytes),
             Self::Sha512(sha512) => sha512.update(bytes),
-            Self::XxHash64(xxhash) => xxhash.update(bytes),
-            Self::XxHash3(xxhash) | Self::XxHash128(xxhash) => xxhash.update(bytes),
+            Self::XxHash64(xxhash) => xxhash.write(bytes),
+            Self::XxHash3(xxhash) => xxhash.write(bytes),
+            Self::XxHash128(xxhash) => xxhash.write(bytes),
         }
     }
 
@@ -81,9 +83,9 @@ impl ChecksumHasher {
             Self::Sha1(sha1) => sha1.finalize().to_vec(),
             Self::Sha256(sha256) => sha256.finalize().to_vec(),
             Self::Sha512(sha512) => sha512.finalize().to_vec(),
-            Self::XxHash64(xxhash) => xxhash.digest().to_be_bytes().to_vec(),
-            Self::XxHash3(xxhash) => xxhash.digest().to_be_bytes().to_vec(),
-            Self::XxHash128(xxhash) => xxhash.digest128().to_be_bytes().to_vec(),
+            Self::XxHash64(xxhash) => xxhash.finish().to_be_bytes().to_vec(),
+            Self::XxHash3(xxhash) => xxhash.finish().to_be_bytes().to_vec(),
+            Self::XxHash128(xxhash) => xxhash.finish_128().to_be_bytes().to_vec(),
         }
     }
 }

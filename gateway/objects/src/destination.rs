@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use cairn_core::{BucketId, DataKey, ObjectKey, SessionId};
-use cairn_state_machine::FUNCTION_NEVER_RAISED;
 use cairn_state_machine::operation::{Conditions, Guard, NewContent, Operation};
 use cairn_state_machine::rows::acl::Acl;
 use cairn_state_machine::rows::object::{Attributes, Checksum, Etag};
@@ -78,16 +77,6 @@ pub enum NewEntry {
 }
 
 impl NewEntry {
-    /// The first state machine version that supports this entry.
-    pub fn since(&self) -> u8 {
-        match self {
-            Self::Object { attributes, .. } => attributes.since(),
-            Self::Part { checksum, .. } => {
-                checksum.as_ref().map_or(FUNCTION_NEVER_RAISED, |checksum| checksum.kind.since())
-            }
-        }
-    }
-
     /// Builds the operation that commits this entry.
     pub fn operation(self, to: Destination, content: NewContent, session: SessionId) -> Operation {
         let Destination { bucket, key, guard, acl, .. } = to;

@@ -38,6 +38,9 @@ pub enum ObjectError {
     /// A condition of the request is false.
     #[error("precondition failed")]
     PreconditionFailed,
+    /// A concurrent write interfered with a conditional write whose conditions may still hold. It can be retried.
+    #[error("the object was replaced during the conditional write")]
+    ConditionalConflict,
     /// The request conflicts with the state of the bucket, for example with an object lock or a quota.
     #[error("{0}")]
     Rejected(Refusal),

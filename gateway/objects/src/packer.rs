@@ -27,11 +27,10 @@ use cairn_core::units::{KIB, MIB, STRIPE_EXTENTS_MAX};
 use cairn_metadata::authorship;
 use cairn_placement::{Packing, PendingExtent, Stripes};
 use cairn_state_machine::operation::{NewContent, NewExtent, NewPlace};
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::here::HereLedgerRow;
 use cairn_state_machine::rows::object::ChecksumKind;
 use cairn_state_machine::rows::profile::ProfileId;
-use cairn_state_machine::{FUNCTION_NEVER_RAISED, Outcome, Refusal, Row};
+use cairn_state_machine::{Outcome, Refusal, Row};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
@@ -327,12 +326,11 @@ async fn flush(stripes: &Stripes, objects: Vec<(SmallObject, Option<Arc<str>>)>)
     let (mut sound, mut authors) = (Vec::with_capacity(objects.len()), Vec::with_capacity(objects.len()));
     for ((object, author), md5) in objects.into_iter().zip(md5s) {
         let SmallObject { to, purpose, data, checksum, promised, memory } = object;
-        let verdict = promised.verify(&Digests { md5, checksum }).and_then(|(etag, checksum)| {
+        let verdict = promised.verify(&Digests { md5, checksum }).map(|(etag, checksum)| {
             let purpose = purpose(data.len() as u64, etag, checksum.clone());
-            judge_known(stripes, &purpose)?;
             sound.push(SoundObject { to, purpose, data, memory });
             authors.push(author);
-            Ok((etag, checksum))
+            (etag, checksum)
         });
         verdicts.push(verdict);
     }
@@ -357,16 +355,6 @@ async fn flush(stripes: &Stripes, objects: Vec<(SmallObject, Option<Arc<str>>)>)
         Ok(Stored { outcome, etag, checksum })
     });
     answers.collect()
-}
-
-/// An operation that needs a newer state machine version would fail its whole proposal, so it must be kept out of the
-/// batch.
-fn judge_known(stripes: &Stripes, purpose: &NewEntry) -> Result<(), ObjectError> {
-    let since = purpose.since();
-    if since > FUNCTION_NEVER_RAISED && !ClusterRow::knows(&stripes.client.read_stale(), since)? {
-        return Err(ObjectError::Unavailable("this request needs a newer state machine version; finish upgrading all nodes".into()));
-    }
-    Ok(())
 }
 
 async fn store(stripes: &Stripes, objects: Vec<SoundObject>) -> Result<Vec<Outcome>, ObjectError> {

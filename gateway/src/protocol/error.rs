@@ -142,6 +142,10 @@ fn object_error(error: ObjectError) -> S3Error {
         ObjectError::DeleteMarker { version_id, named } => marker_error(&version_id, named),
         ObjectError::NoSuchVersion => s3_error!(NoSuchVersion),
         ObjectError::PreconditionFailed => s3_error!(PreconditionFailed),
+        ObjectError::ConditionalConflict => s3_error!(
+            ConditionalRequestConflict,
+            "The object was replaced while this conditional request was in progress. Please try again."
+        ),
         ObjectError::Rejected(refusal) => rejection(&refusal),
         ObjectError::Upload(UploadError::Incomplete) => BodyError::Incomplete.into(),
         ObjectError::Upload(UploadError::Overlong) => BodyError::Overlong.into(),

@@ -4,6 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cairn_core::units::{KIB, MIB};
 use cairn_erasure::testing::bytes_of;
+use http_body_util::StreamBody;
 use md5::Md5;
 use sha2::{Digest as _, Sha256};
 
@@ -176,5 +177,31 @@ async fn conditional_writes_work_and_do_not_log_the_md5() {
         let mut digests = ["pin=1", "pin=2", "pin=3", "pin=4"].map(|body| md5(body.as_bytes())).to_vec();
         digests.push(md5(&digests[3]));
         assert_eq!(found_on_drives(&server, &digests).await, 0, "{said:?}");
+    }
+}
+
+#[tokio::test]
+async fn conditional_put_that_races_with_an_identical_rewrite_can_be_retried() {
+    let server = server().await;
+    let put = || with(server.http.ask("PUT", "/bucket/k"), BY_SERVER);
+    let etag = quoted(&md5(b"same"), "");
+    for (concurrent, status) in [("same", 409), ("different", 412)] {
+        put().body("same").send().await.ok();
+        // The body is first polled after the condition has been translated into a stored ETag.
+        let (polled, is_polled) = tokio::sync::oneshot::channel();
+        let (release, is_released) = tokio::sync::oneshot::channel();
+        let body = futures::stream::once(async move {
+            polled.send(()).unwrap();
+            is_released.await.map(|()| http_body::Frame::data(bytes::Bytes::from_static(b"new")))
+        });
+        let head = put().header("if-match", &etag).header("content-length", "3").payload("UNSIGNED-PAYLOAD");
+        let request = head.signed().0.body(StreamBody::new(Box::pin(body))).unwrap();
+        let rewrite = async {
+            is_polled.await.unwrap();
+            put().body(concurrent).send().await.ok();
+            release.send(()).unwrap();
+        };
+        let (response, ()) = tokio::join!(server.gateway.handle(request), rewrite);
+        assert_eq!(response.status(), status, "{concurrent}");
     }
 }

@@ -27,6 +27,5 @@ mod requests;
 mod signatures;
 mod support;
 mod tagging;
-mod upgrades;
 mod versions;
 mod websites;

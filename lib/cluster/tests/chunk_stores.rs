@@ -215,36 +215,20 @@ async fn remote_drive_conforms_over_faulty_network() {
     .await;
 }
 
-/// A node of an older release, without batched deletes.
-#[derive(Debug)]
-struct Older(Arc<dyn Service>);
-
-impl Service for Older {
-    fn answer(&self, request: Request) -> BoxFuture<'_, Result<Reply, Failure>> {
-        match request.method {
-            Method(9) => async { Err(Declined::NoMethod.into()) }.boxed(),
-            _ => self.0.answer(request),
-        }
-    }
-}
-
 #[tokio::test]
-async fn batched_delete_falls_back_to_single_delete_on_older_node() {
-    for older in [false, true] {
-        let (drive, entropy) = (local(1), SeededEntropy::new(1));
-        // Eight chunks fill the first segment.
-        for counter in 0..9 {
-            drive.put(record(name(counter, 0), 1_000_000)).await.unwrap();
-        }
-        let service = ChunkService::new(Drives::new([drive as Arc<dyn ChunkStore>]), &*entropy);
-        let service: Arc<dyn Service> = if older { Arc::new(Older(service)) } else { service };
-        let (remote, _listener) = connected(service, &TcpNetwork, TcpNetwork::shared(), entropy).await;
-        let doomed = [1, 3, 5].map(|counter| name(counter, 0));
-        let others = remote.delete_around(name(2, 0), doomed.to_vec()).await.unwrap();
-        assert_eq!(others, doomed[..if older { 0 } else { 2 }]);
-        let health = remote.health();
-        assert_eq!((health.chunks, health.writable), (8 - others.len() as u64, Ok(())));
+async fn batched_delete_removes_adjacent_garbage() {
+    let (drive, entropy) = (local(1), SeededEntropy::new(1));
+    // Eight chunks fill the first segment.
+    for counter in 0..9 {
+        drive.put(record(name(counter, 0), 1_000_000)).await.unwrap();
     }
+    let service = ChunkService::new(Drives::new([drive as Arc<dyn ChunkStore>]), &*entropy);
+    let (remote, _listener) = connected(service, &TcpNetwork, TcpNetwork::shared(), entropy).await;
+    let doomed = [1, 3, 5].map(|counter| name(counter, 0));
+    let others = remote.delete_around(name(2, 0), doomed.to_vec()).await.unwrap();
+    assert_eq!(others, doomed[..2]);
+    let health = remote.health();
+    assert_eq!((health.chunks, health.writable), (6, Ok(())));
 }
 
 /// Writes over a faulty network to a disk that loses power, and checks that every acknowledged chunk is intact.

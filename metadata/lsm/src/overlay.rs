@@ -5,7 +5,6 @@
 
 pub mod cursor;
 pub mod memory;
-mod near_key;
 pub mod sled;
 
 mod versioned_key;

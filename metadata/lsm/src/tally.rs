@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
-use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
+use twox_hash::{XxHash3_64, XxHash3_128};
 
 /// The number of entries and the sum of their hashes modulo 2^128.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -16,9 +16,9 @@ impl Tally {
     /// The key and index seed the value's hash. The digest is never stored and guards only against corruption and bugs,
     /// so a non-cryptographic hash suffices.
     pub fn add(&mut self, key: &[u8], index: LogIndex, value: Option<&Bytes>) {
-        let place = xxh3_64_with_seed(key, index.0);
+        let place = XxHash3_64::oneshot_with_seed(index.0, key);
         let seed = if value.is_some() { place } else { !place };
-        let hash = xxh3_128_with_seed(value.map_or(&[], |value| value), seed);
+        let hash = XxHash3_128::oneshot_with_seed(seed, value.map_or(&[], |value| value));
         self.sum = self.sum.wrapping_add(hash);
         self.count += 1;
     }

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use cairn_state_machine::Operation;
 use cairn_state_machine::batch::PROPOSAL_OPERATIONS_MAX;
-use cairn_state_machine::{Author, FUNCTION_NEVER_RAISED, RequestId};
+use cairn_state_machine::{Author, RequestId};
 use minicbor::encode::Write as _;
 use minicbor::{Encode, Encoder};
 
@@ -99,7 +99,7 @@ impl EncodedOperations {
 
 /// Returns the required state machine version, and whether the operations are the upgrade to it.
 fn version(operations: &[Operation]) -> (u8, bool) {
-    let needs = operations.iter().map(Operation::since).max().unwrap_or(FUNCTION_NEVER_RAISED);
+    let needs = operations.iter().map(Operation::since).max().unwrap_or(1);
     (needs, matches!(operations, [Operation::RaiseFunction { .. }]))
 }
 

@@ -10,36 +10,9 @@ use crate::row::{read_cbor, write_cbor};
 /// The newest state machine version that this release supports.
 pub const FUNCTION_VERSION: u8 = 8;
 
-/// The last version from before rolling upgrades. Entries have at least this version, even if the cluster row records
-/// an older one from bootstrap.
-pub const FUNCTION_NEVER_RAISED: u8 = 4;
-
-/// The version that added [`Batch::confirmed_time`] and [`Operation::UpgradeStateMachine`].
-pub(crate) const FUNCTION_OF_SURE_TIME: u8 = 5;
-
-/// The version that added repair commands, quotas and node removal.
-pub(crate) const FUNCTION_OF_REPAIR_ORDERS: u8 = 6;
-
-/// The version that added profiles other than STANDARD.
-pub(crate) const FUNCTION_OF_PROFILES: u8 = 6;
-
-/// The version that added lifecycle rules, websites, and checksums other than CRC, SHA-1 and SHA-256.
-pub(crate) const FUNCTION_OF_LIFECYCLES: u8 = 7;
-
-/// The version that added changing a node's zone.
+/// The first version that accepts [`Operation::SetZone`]. Cairn has had no release, so this is the only difference
+/// between versions; it keeps rolling upgrades under test.
 pub(crate) const FUNCTION_OF_ZONES: u8 = 7;
-
-/// The version that added excluding a node from voting.
-pub(crate) const FUNCTION_OF_KEPT_VOTES: u8 = 8;
-
-/// The version that added encryption at rest.
-pub(crate) const FUNCTION_OF_ENCRYPTION: u8 = 8;
-
-/// The version that added storage classes without a profile.
-pub const FUNCTION_OF_CLASSES: u8 = 8;
-
-/// The version that added [`Expiration::Never`](crate::rows::lifecycle::Expiration::Never).
-pub(crate) const FUNCTION_OF_NEVER: u8 = 8;
 
 /// Large enough for a DeleteObjects request plus the stripe operations around it.
 pub const PROPOSAL_OPERATIONS_MAX: usize = 4096;
@@ -141,8 +114,7 @@ pub enum InvalidBatch {
 impl Batch {
     /// The time against which object locks are evaluated.
     pub fn sure_time(&self) -> WallTime {
-        let told = self.sure.filter(|_| self.function >= FUNCTION_OF_SURE_TIME);
-        told.map_or(self.time, |sure| sure.min(self.time))
+        self.sure.map_or(self.time, |sure| sure.min(self.time))
     }
 
     /// Encodes the batch as CBOR (`docs/formats/operations.md`). The first field, the state machine version, also

@@ -33,7 +33,7 @@ pub mod source;
 pub mod walk;
 
 pub use apply::{Applied, ApplyError, apply, due_until};
-pub use batch::{Author, Batch, FUNCTION_NEVER_RAISED, FUNCTION_VERSION, InvalidBatch, Proposal, RequestId};
+pub use batch::{Author, Batch, FUNCTION_VERSION, InvalidBatch, Proposal, RequestId};
 pub use operation::{Conditions, Operation};
 pub use outcome::{Outcome, Refusal};
 pub use row::{Row, Table};

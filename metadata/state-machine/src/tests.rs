@@ -10,7 +10,6 @@ mod life;
 mod outcomes;
 mod profiles;
 mod repair;
-mod since;
 
 use core::fmt::{Debug, Write};
 
@@ -610,10 +609,6 @@ fn golden_operations() {
     }
     let batch = batch_of(every_operation().into_iter().map(|(_, operation)| operation).take(3).collect());
     writeln!(lines, "batch {}", hex(&batch.encode())).unwrap();
-    for function in 1..FUNCTION_VERSION {
-        let earlier = Batch { function, ..batch.clone() };
-        writeln!(lines, "batch_of_version_{function} {}", hex(&earlier.encode())).unwrap();
-    }
     let unsure = Batch { sure: Some(WallTime(1_600_000_000_000)), ..batch };
     writeln!(lines, "batch_with_confirmed_time {}", hex(&unsure.encode())).unwrap();
     compare_with_golden("operations.txt", &lines);

@@ -202,6 +202,35 @@ impl ObjectStore {
         let current = row.as_ref().and_then(ObjectRow::object).map(|(attributes, _)| attributes);
         Ok(self.data_keys.stored_conditions(conditions, current, encrypts))
     }
+
+    /// The error for a write whose stored conditions were false. `requested` are the client's conditions.
+    ///
+    /// Rewriting an encrypted object changes its stored ETag even if the content, and so the visible ETag, is the same.
+    /// If the client's ETag conditions still hold, the write lost a race and can be retried.
+    pub async fn precondition_error(
+        &self,
+        requested: &Conditions,
+        (bucket, key, version): (BucketId, &ObjectKey, VersionChoice),
+    ) -> ObjectError {
+        let current = async { Ok::<_, ObjectError>(query::version(&self.stripes.client.read().await?, bucket, key, version)?) };
+        let row = match current.await {
+            Ok(row) => row,
+            Err(error) => return error,
+        };
+        let encrypted = row.as_ref().and_then(ObjectRow::object).filter(|(attributes, _)| attributes.encryption.is_some());
+        let still_holds = encrypted.is_some_and(|(attributes, _)| {
+            let etag = self.data_keys.visible_etag(attributes);
+            let matches = |condition: &EtagCondition| match condition {
+                EtagCondition::Any => true,
+                EtagCondition::OneOf(etags) => etags.contains(&etag),
+            };
+            requested.if_match.as_ref().is_none_or(matches)
+                && !requested.if_none_match.as_ref().is_some_and(matches)
+                && requested.size.is_none_or(|size| size == attributes.size)
+                && requested.modified.is_none()
+        });
+        if still_holds { ObjectError::ConditionalConflict } else { ObjectError::PreconditionFailed }
+    }
 }
 
 #[cfg(test)]

@@ -211,6 +211,10 @@ impl Completion {
             Outcome::Refused(refusal @ (Refusal::PartChanged { .. } | Refusal::NoSuchUpload)) => {
                 Err(GatewayError::Object(ObjectError::Refused(refusal)))
             }
+            Outcome::Refused(Refusal::PreconditionFailed) => {
+                let target = (bucket, &key, VersionChoice::Newest);
+                Err(context.objects.precondition_error(&self.conditions, target).await.into())
+            }
             Outcome::Refused(refusal) => Err(refusal.into()),
             other => Err(unexpected("CompleteUpload", &other)),
         }

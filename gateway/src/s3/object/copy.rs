@@ -199,6 +199,10 @@ impl Copy {
             } else {
                 self.write_anew(context, authorized, source, to, attributes, conditions).await
             };
+        if !guarded && matches!(stored, Err(GatewayError::Object(ObjectError::PreconditionFailed))) {
+            let target = (bucket, &key, VersionChoice::Newest);
+            return Err(context.objects.precondition_error(&self.conditions, target).await.into());
+        }
         let Stored { outcome, etag, checksum } = stored.map_err(|fault| match fault {
             GatewayError::Object(ObjectError::PreconditionFailed | ObjectError::NoSuchKey) if guarded => {
                 GatewayError::Object(ObjectError::Refused(Refusal::Changed))

@@ -40,6 +40,8 @@ struct Deletion {
     /// The version id as the client sent it.
     named: Option<String>,
     version: VersionChoice,
+    /// The client's conditions, and their translation for the state machine.
+    requested: Conditions,
     conditions: Conditions,
     bypass: Option<Bypass>,
 }
@@ -64,6 +66,10 @@ impl Deletion {
                     }
                 };
                 Ok(Done { version_id, marker })
+            }
+            Outcome::Refused(Refusal::PreconditionFailed) => {
+                let target = (self.bucket, &self.key, self.version);
+                Err(context.objects.precondition_error(&self.requested, target).await.into())
             }
             Outcome::Refused(Refusal::NoSuchKey) => self.nothing_there(context).await,
             Outcome::Refused(refusal) => Err(refusal.into()),
@@ -97,8 +103,9 @@ pub async fn delete(
     let modified = input.if_match_last_modified_time.as_ref();
     let conditions = preconditions::for_delete(input.if_match.as_ref(), input.if_match_size, modified)?;
     let bypass = lock::bypass(input.bypass_governance_retention);
+    let requested = conditions.clone();
     let conditions = context.objects.stored_conditions(conditions, (bucket, &key, version), false).await?;
-    let deletion = Deletion { bucket, key, named: input.version_id, version, conditions, bypass };
+    let deletion = Deletion { bucket, key, named: input.version_id, version, requested, conditions, bypass };
     let outcome = authorized.propose(|_| Ok(deletion.operation())).await?;
     let Done { version_id, marker } = deletion.done(context, outcome).await?;
     Ok(DeleteObjectOutput { delete_marker: marker.then_some(true), version_id, ..DeleteObjectOutput::default() })
@@ -179,8 +186,9 @@ async fn authorize_each(
         }
         bytes += weight;
         let named = object.version_id.clone();
-        let conditions = context.objects.stored_conditions(conditions, (bucket, &key, version), false).await?;
-        batch.push((object, Deletion { bucket, key, named, version, conditions, bypass }, guard));
+        let requested = conditions.clone();
+    let conditions = context.objects.stored_conditions(conditions, (bucket, &key, version), false).await?;
+        batch.push((object, Deletion { bucket, key, named, version, requested, conditions, bypass }, guard));
     }
     batches.push(batch);
     Ok(batches)

@@ -12,6 +12,7 @@ use http::{Extensions, HeaderMap};
 use s3s::dto::PutObjectInput;
 use s3s::{TrailingHeaders, header, s3_error};
 
+use cairn_objects::ObjectError;
 use crate::authz::authorized_write::AuthorizedWrite;
 use crate::context::Context;
 use crate::protocol::checksum_headers;
@@ -54,15 +55,18 @@ pub async fn put(
     let named = key.clone();
     let (cipher, encryption, encrypted) = WrappedDataKey::parts(sealed);
     let digests = DigestView::new(encryption.as_ref(), cipher.as_ref());
-    let conditions =
-        context.objects.stored_conditions(conditions, (bucket, &key, VersionChoice::Newest), cipher.is_some()).await?;
+    let (requested, target) = (conditions, (bucket, &named, VersionChoice::Newest));
+    let conditions = context.objects.stored_conditions(requested.clone(), target, cipher.is_some()).await?;
     let weight = described.weight() + encryption.as_ref().map_or(0, Encryption::weight);
     let to = Destination { bucket, key, profile, part: None, cipher, weight, guard, acl };
     let purpose = move |size, etag, checksum| NewEntry::Object {
         attributes: Attributes { encryption, ..described.attributes(profile, size, etag, checksum) },
         conditions,
     };
-    let Stored { outcome, etag, checksum } = context.objects.put(&mut authorized, upload, to, purpose).await?;
+    let Stored { outcome, etag, checksum } = match context.objects.put(&mut authorized, upload, to, purpose).await {
+        Err(ObjectError::PreconditionFailed) => Err(Box::pin(context.objects.precondition_error(&requested, target)).await),
+        stored => stored,
+    }?;
     let (version, null) = version_of(outcome)?;
     let mut said = ResponseHeaders::with_etag(&digests.etag(etag))?;
     said.text(header::X_AMZ_EXPIRATION, context.new_object_expiration(bucket, &named, version).await.as_deref())?;

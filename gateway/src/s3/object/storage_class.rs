@@ -2,9 +2,7 @@
 
 use cairn_core::BucketId;
 use cairn_metadata::query;
-use cairn_state_machine::batch::FUNCTION_OF_CLASSES;
 use cairn_state_machine::row::Row;
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use cairn_state_machine::rows::object::ContentHeaders;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
@@ -26,8 +24,7 @@ const READ_AT_ONCE: &[&str] = &[
     StorageClass::GLACIER_IR,
 ];
 
-/// Selects the profile of a new object. A class that differs from the profile's name is stored with the object, once
-/// the state machine version supports that. Until then it is dropped, so that requests keep working during an upgrade.
+/// Selects the profile of a new object. A class that differs from the profile's name is stored with the object.
 pub fn choose<S: RowSource + ?Sized>(
     rows: &S,
     bucket: BucketId,
@@ -36,7 +33,6 @@ pub fn choose<S: RowSource + ?Sized>(
     let profile = profile(rows, bucket, described.class.as_ref())?;
     if let Some(class) = &described.class
         && name(rows, profile)? != class.as_str()
-        && ClusterRow::knows(rows, FUNCTION_OF_CLASSES)?
     {
         described.headers.class = Some(class.as_str().to_owned());
     }
@@ -98,7 +94,7 @@ pub fn header_value<S: RowSource + ?Sized>(
 
 #[cfg(test)]
 mod tests {
-    use cairn_core::{ClusterId, Geometry, WallTime};
+    use cairn_core::{Geometry};
     use cairn_state_machine::MapRows;
     use cairn_state_machine::rows::config::BucketProfile;
 
@@ -127,17 +123,14 @@ mod tests {
         let unnamed = ContentHeaders::default();
         assert_eq!(header_value(&rows, cold, &unnamed).unwrap(), Some(class("COLD")));
         assert_eq!(header_value(&rows, ProfileId::STANDARD, &unnamed).unwrap(), None);
-        for (function, named, kept, seen) in [
-            (FUNCTION_OF_CLASSES, "COLD", None, "COLD"),
-            (FUNCTION_OF_CLASSES, "STANDARD", None, "STANDARD"),
-            (FUNCTION_OF_CLASSES, "STANDARD_IA", Some("STANDARD_IA"), "STANDARD_IA"),
-            (FUNCTION_OF_CLASSES - 1, "STANDARD_IA", None, "COLD"),
+        for (named, kept, seen) in [
+            ("COLD", None, "COLD"),
+            ("STANDARD", None, "STANDARD"),
+            ("STANDARD_IA", Some("STANDARD_IA"), "STANDARD_IA"),
         ] {
-            let cluster = ClusterRow { id: ClusterId(1), function, formed: WallTime(0), buckets_made: 1, full: None };
-            rows.0.insert(ClusterRow::key(&()), cluster.encode());
             let mut described = ObjectHeaders { class: Some(class(named)), ..ObjectHeaders::default() };
             let chosen = choose(&rows, bucket, &mut described).unwrap();
-            assert_eq!(described.headers.class.as_deref(), kept, "{named}, state machine version {function}");
+            assert_eq!(described.headers.class.as_deref(), kept, "{named}");
             assert_eq!(display_name(&rows, chosen, &described.headers).unwrap(), seen);
         }
         assert!(name(&rows, ProfileId(8)).is_err(), "a missing profile is an error");

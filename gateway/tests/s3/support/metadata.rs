@@ -52,8 +52,8 @@ fn dir(drive: u64) -> PathBuf {
     PathBuf::from(format!("/d{drive}"))
 }
 
-/// Bootstraps a cluster with this state machine version and opens a gateway session.
-pub async fn start(node: NodeId, form: Operation, function: u8) -> (Client, Kept) {
+/// Bootstraps a cluster and opens a gateway session.
+pub async fn start(node: NodeId, form: Operation) -> (Client, Kept) {
     let Operation::Form { cluster, .. } = &form else { panic!("the bootstrap operation must be Form") };
     let cluster: ClusterId = *cluster;
     let faulty = FaultyFiles::new(1, FaultPlan::default());
@@ -75,7 +75,6 @@ pub async fn start(node: NodeId, form: Operation, function: u8) -> (Client, Kept
     let runs = (0..LOG_DRIVES).map(|drive| dir(drive).join("runs")).collect();
     let mut config = NodeConfig::new(node, 1, runs, 3);
     config.work = Work::Inline;
-    config.function = function;
     let voter = MetadataNode::start(config, log, recovered, rows, clock, entropy).await.unwrap();
     assert!(matches!(voter.ready().await, Err(StartError::NotFormed)));
     voter.form(form).await.unwrap();

@@ -24,7 +24,7 @@ use cairn_state_machine::operation::{NewDrive, ProfileChange};
 use cairn_state_machine::rows::config::{BucketConfig, BucketProfile};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::StripeRow;
-use cairn_state_machine::{FUNCTION_VERSION, Operation, Outcome, Row, RowSource, Table};
+use cairn_state_machine::{Operation, Outcome, Row, RowSource, Table};
 use md5::{Digest as _, Md5};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -74,11 +74,6 @@ impl Server {
     }
 
     pub async fn with(drive_count: usize, config: GatewayConfig) -> Self {
-        Self::among(FUNCTION_VERSION, drive_count, config).await
-    }
-
-    /// Starts a server in a cluster with this state machine version.
-    pub async fn among(function: u8, drive_count: usize, config: GatewayConfig) -> Self {
         let drives = MemoryDrives::new(drive_count);
         let sealer = SecretCipher::new(&CLUSTER_SECRET);
         let entropy = SeededEntropy::new(1);
@@ -103,7 +98,7 @@ impl Server {
             sealed_secret: sealed(OTHER_KEY, OTHER_SECRET),
             root: false,
         };
-        let (metadata, kept) = metadata::start(NODE, form, function).await;
+        let (metadata, kept) = metadata::start(NODE, form).await;
         metadata.propose(vec![other]).await.unwrap();
         let faults = Arc::new(FaultLog::default());
         let surroundings = GatewayDeps {

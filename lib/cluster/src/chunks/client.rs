@@ -81,18 +81,6 @@ impl RemoteDrive {
         arguments: &[&[u8]],
         body: Payload,
     ) -> Result<(Bytes, Payload), ChunkError> {
-        let answer = self.ask_if_known(class, method, arguments, body).await?;
-        answer.ok_or_else(|| self.unavailable(format!("node {} does not support method {}", self.node, method.0)))
-    }
-
-    /// Like `call`, but returns `None` if the node's release does not support the method.
-    async fn ask_if_known(
-        &self,
-        class: Class,
-        method: Method,
-        arguments: &[&[u8]],
-        body: Payload,
-    ) -> Result<Option<(Bytes, Payload)>, ChunkError> {
         let call = Call::new(ServiceId::CHUNKS, method, wire::about(self.drive, arguments)).with_body(body);
         let mut distrusted = self.distrusted.subscribe();
         let called = tokio::select! {
@@ -106,7 +94,9 @@ impl RemoteDrive {
         };
         let answer = match called {
             Ok(answer) => answer,
-            Err(CallError::Declined(_, Declined::NoMethod)) => return Ok(None),
+            Err(CallError::Declined(_, Declined::NoMethod)) => {
+                return Err(self.unavailable(format!("node {} does not support method {}", self.node, method.0)));
+            }
             Err(CallError::Declined(_, Declined::Busy) | CallError::Crowded(_)) => {
                 return Err(ChunkError::Busy(self.drive));
             }
@@ -124,7 +114,7 @@ impl RemoteDrive {
             (None, Err(ChunkError::Unavailable(..))) => {}
             (None, _) => self.known().answered(),
         }
-        Ok(Some((head.result?, answer.body)))
+        Ok((head.result?, answer.body))
     }
 
     async fn ask_for_head(&self, class: Class, method: Method, name: ChunkName) -> Result<Arc<ChunkHead>, ChunkError> {
@@ -222,10 +212,8 @@ impl ChunkStore for RemoteDrive {
     ) -> BoxFuture<'_, Result<Vec<ChunkName>, ChunkError>> {
         async move {
             let arguments = [&name.to_bytes()[..], &wire::encode_names(&doomed)];
-            match self.ask_if_known(Class::Control, wire::DELETE_AROUND, &arguments, Payload::empty()).await? {
-                Some((others, _)) => wire::decode_names(&others).map_err(|malformed| self.malformed(malformed)),
-                None => self.delete(name).await.map(|_| Vec::new()),
-            }
+            let (others, _) = self.ask(Class::Control, wire::DELETE_AROUND, &arguments, Payload::empty()).await?;
+            wire::decode_names(&others).map_err(|malformed| self.malformed(malformed))
         }
         .boxed()
     }

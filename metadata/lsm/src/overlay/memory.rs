@@ -4,12 +4,12 @@
 //! get a list. Values are copied, because a slice would keep its whole log entry in memory.
 
 use std::collections::btree_map::{BTreeMap, Entry};
+use std::ops::Bound;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
 
-use super::near_key::NearKey;
 use super::{Overlay, OverlayError, Overlays, Row, Version};
 
 type Written = (LogIndex, Option<Bytes>);
@@ -52,7 +52,7 @@ impl Versions {
 /// Iteration order is deterministic, as simulations require.
 #[derive(Debug, Default)]
 pub struct MemoryOverlay {
-    rows: RwLock<BTreeMap<NearKey, Versions>>,
+    rows: RwLock<BTreeMap<Bytes, Versions>>,
 }
 
 impl Overlay for MemoryOverlay {
@@ -60,7 +60,7 @@ impl Overlay for MemoryOverlay {
         let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
         for (key, value) in effects {
             let version = (index, value.as_deref().map(Bytes::copy_from_slice));
-            match rows.entry(NearKey::of(key)) {
+            match rows.entry(Bytes::copy_from_slice(key)) {
                 Entry::Occupied(versions) => versions.into_mut().push(version),
                 Entry::Vacant(place) => _ = place.insert(Versions::One(version)),
             }
@@ -70,7 +70,7 @@ impl Overlay for MemoryOverlay {
 
     fn get(&self, key: &[u8], at: LogIndex) -> Result<Option<Option<Bytes>>, OverlayError> {
         let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
-        Ok(rows.get(&NearKey::of(key)).and_then(|versions| versions.at(at)).cloned())
+        Ok(rows.get(key).and_then(|versions| versions.at(at)).cloned())
     }
 
     fn page(
@@ -83,9 +83,9 @@ impl Overlay for MemoryOverlay {
     ) -> Result<(), OverlayError> {
         let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
         // Most pages are short, and searching for the end of the range would cost as much as reading them.
-        let (onward, to) = (rows.range(NearKey::of(from)..), to.map(NearKey::of));
-        let range = onward.take_while(|(key, _)| to.as_ref().is_none_or(|to| *key < to));
-        let newest = range.filter_map(|(key, versions)| Some((key.to_bytes(), versions.at(at)?.clone())));
+        let onward = rows.range::<[u8], _>((Bound::Included(from), Bound::Unbounded));
+        let range = onward.take_while(|(key, _)| to.is_none_or(|to| key[..] < *to));
+        let newest = range.filter_map(|(key, versions)| Some((key.clone(), versions.at(at)?.clone())));
         out.extend(newest.take(limit));
         Ok(())
     }
@@ -97,14 +97,14 @@ impl Overlay for MemoryOverlay {
         out: &mut Vec<Version>,
     ) -> Result<(), OverlayError> {
         let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
-        let from = NearKey::of(after.map_or(&[], |(key, _)| key));
-        let all = rows.range(&from..).flat_map(|(key, versions)| {
+        let from = after.map_or(&[][..], |(key, _)| key);
+        let all = rows.range::<[u8], _>((Bound::Included(from), Bound::Unbounded)).flat_map(|(key, versions)| {
             let versions = versions.all().iter().rev();
             versions.map(move |(index, value)| (key, *index, value))
         });
-        let behind = all.skip_while(|(key, index, _)| after.is_some_and(|(_, last)| **key == from && *index >= last));
+        let behind = all.skip_while(|(key, index, _)| after.is_some_and(|(_, last)| key[..] == *from && *index >= last));
         out.extend(behind.take(limit).map(|(key, index, value)| Version {
-            key: key.to_bytes(),
+            key: key.clone(),
             index,
             value: value.clone(),
         }));

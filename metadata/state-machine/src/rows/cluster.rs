@@ -4,7 +4,6 @@ use cairn_core::{ClusterId, NodeId, WallTime};
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
-use crate::source::{RowError, RowSource};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
@@ -28,11 +27,6 @@ impl ClusterRow {
     /// The nodes whose metadata drives are full. While there is one, operations that add rows are rejected.
     pub fn full_nodes(&self) -> &[NodeId] {
         self.full.as_deref().unwrap_or_default()
-    }
-
-    /// Whether the cluster has been upgraded to at least this state machine version.
-    pub fn knows<S: RowSource + ?Sized>(rows: &S, function: u8) -> Result<bool, RowError> {
-        Ok(Self::get(rows, &())?.is_some_and(|cluster| cluster.function >= function))
     }
 }
 

@@ -89,13 +89,6 @@ pub enum ChecksumKind {
     XxHash128,
 }
 
-impl ChecksumKind {
-    /// Whether the algorithm predates [`LIFECYCLE_VERSION`](crate::batch::LIFECYCLE_VERSION).
-    pub(crate) fn was_always_known(self) -> bool {
-        matches!(self, Self::Crc32 | Self::Crc32c | Self::Crc64Nvme | Self::Sha1 | Self::Sha256)
-    }
-}
-
 pub const DIGEST_BYTES_MAX: usize = 64;
 
 /// An S3 checksum, verified or computed when the object was written.

@@ -69,13 +69,6 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
 }
 
 #[test]
-fn encryption_requires_its_version() {
-    for (name, operation) in operations() {
-        assert_eq!(operation.since(), crate::batch::FUNCTION_OF_ENCRYPTION, "{name}");
-    }
-}
-
-#[test]
 fn invalid_encryption_metadata_is_detected() {
     for holder in [KeyHolder::Customer, KeyHolder::Server, KeyHolder::Named] {
         let sound = encryption(holder);
