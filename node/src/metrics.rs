@@ -85,7 +85,9 @@ impl Metrics {
 
     async fn status(&self) -> Result<ClusterStatus, String> {
         let answered = tokio::time::timeout(STATUS_PATIENCE, self.source.cluster()).await;
-        answered.map(|status| status.map_err(|error| error.to_string())).unwrap_or_else(|_| Err(format!("no status within {} s", STATUS_PATIENCE.as_secs())))
+        answered
+            .map(|status| status.map_err(|error| error.to_string()))
+            .unwrap_or_else(|_| Err(format!("no status within {} s", STATUS_PATIENCE.as_secs())))
     }
 
     /// The result of a load balancer's readiness probe.

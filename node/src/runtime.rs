@@ -266,8 +266,8 @@ impl Assembly {
         notices.extend(undecryptable_keys_advice(sealer.count_undecryptable(&client.read_stale())?));
         let repair_service = RepairService { meter: meter.clone(), pace: pace.clone(), damage: damage.clone() };
         let admin = Arc::new(Admin::new(AdminParts {
-cluster: rooms.cluster(),
-entropy: parts.entropy.clone(),
+            cluster: rooms.cluster(),
+            entropy: parts.entropy.clone(),
             certificates: certificates.clone(),
             newcomers,
             client: client.clone(),
@@ -278,9 +278,9 @@ entropy: parts.entropy.clone(),
             pace: pace.clone(),
             faults: faults.clone(),
             clock: parts.clock.clone(),
- sealer,
- outlook,
- }));
+            sealer,
+            outlook,
+        }));
         if let Some(ties) = &ties {
             ties.admin.set(admin.clone());
             ties.repair.set(Arc::new(repair_service));
@@ -400,7 +400,12 @@ entropy: parts.entropy.clone(),
     /// If the process is `exiting`, it first reports itself as not ready and gives load balancers time to notice, until
     /// `interrupt` completes. Before an in-process restart there is no such delay, and new connections wait in the
     /// listen queue.
-    pub async fn begin_shutdown(&self, serving: Option<Serving>, ends: bool, hurried: impl Future<Output = ()>) -> usize {
+    pub async fn begin_shutdown(
+        &self,
+        serving: Option<Serving>,
+        ends: bool,
+        hurried: impl Future<Output = ()>,
+    ) -> usize {
         if ends {
             self.gateway.begin_shutdown();
             self.hand_over().await;

@@ -106,9 +106,7 @@ impl ServerConfig {
             metrics: args.metrics.or(file.metrics),
             state: args.state.clone().or(file.state).unwrap_or_else(|| PathBuf::from(STATE_USUAL)),
             signature_v2: !args.no_signature_v2 && file.signature_v2.unwrap_or(true),
-            drain_delay: file
-                .shutdown_delay_seconds
-                .map_or(GatewayConfig::default().drain_delay, Duration::from_secs),
+            drain_delay: file.shutdown_delay_seconds.map_or(GatewayConfig::default().drain_delay, Duration::from_secs),
             master_keys: args.master_keys.clone().or(file.master_keys),
             tls: args.tls.clone().or(file.tls),
             log_retention: args.log_retention.or(file.log_retention),

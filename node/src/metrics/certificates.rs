@@ -3,8 +3,8 @@
 use cairn_core::WallTime;
 use prometheus_client::registry::Registry;
 
-use crate::peers::certificates::Ends;
 use crate::metrics::table::numbers;
+use crate::peers::certificates::Ends;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 

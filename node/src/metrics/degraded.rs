@@ -1,7 +1,7 @@
 //! Objects and bytes by remaining redundancy, in total and for each bucket with degraded objects.
 
-use cairn_admin_api::api::status::{ObjectCount, RedundancyCounts};
 use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::api::status::{ObjectCount, RedundancyCounts};
 use prometheus_client::registry::Registry;
 
 use crate::metrics::table::{Labels, number, numbers};

@@ -18,12 +18,18 @@ mod tests {
     use cairn_core::WallTime;
 
     use super::*;
-    use crate::peers::certificates::Ends;
     use crate::metrics::certificates;
+    use crate::peers::certificates::Ends;
 
     #[test]
     fn member_lag_and_certificate_expiry_are_exported_and_documented() {
-        let member = |member, lag| RaftMember { member, node: format!("node-{member}"), matched_index: lag, lag, ..RaftMember::default() };
+        let member = |member, lag| RaftMember {
+            member,
+            node: format!("node-{member}"),
+            matched_index: lag,
+            lag,
+            ..RaftMember::default()
+        };
         let mut registry = Registry::default();
         register(&mut registry, &[member(1, Some(0)), member(2, Some(70)), member(3, None)]);
         let day = 24 * 60 * 60 * 1000;

@@ -87,7 +87,12 @@ fn metadata(registry: &mut Registry, status: &ClusterStatus) {
         "Drives that the log has stopped using because of errors",
         metadata.excluded_drives.len() as u64,
     );
-    number(registry, "log_parts_under_replicated", "Parts of the log with too few copies", metadata.under_replicated_parts);
+    number(
+        registry,
+        "log_parts_under_replicated",
+        "Parts of the log with too few copies",
+        metadata.under_replicated_parts,
+    );
     number(registry, "log_applied_index", "Index of the last applied log entry", metadata.applied_index);
     number(registry, "log_checkpoint_index", "Log index of the last checkpoint", metadata.checkpoint_index);
 }
@@ -170,6 +175,11 @@ fn repair(registry: &mut Registry, status: &ClusterStatus) {
     total(registry, "repair_chunks_collected", "Chunks deleted by garbage collection", repair.chunks_collected);
     total(registry, "repair_orphans_marked", "Orphaned chunks marked as garbage", repair.orphans_marked);
     total(registry, "repair_failures", "Repair steps that failed and will be retried", repair.failures);
-    number(registry, "repair_held", "Whether declaring drives lost is suspended", u64::from(repair.hold_reason.is_some()));
+    number(
+        registry,
+        "repair_held",
+        "Whether declaring drives lost is suspended",
+        u64::from(repair.hold_reason.is_some()),
+    );
     jobs::register(registry, repair);
 }
