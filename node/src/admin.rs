@@ -40,9 +40,9 @@ use self::status::StatusService;
 use self::unreadable::UnreadableScanner;
 use crate::drives::local::OwnDrives;
 use crate::drives::replacement::Newcomers;
-use crate::peers::view::Outlook;
 use crate::peers::certificates::Certificates;
 use crate::peers::rpc::{ON_SITE, STATUS, UNREADABLE};
+use crate::peers::view::Outlook;
 
 /// The components from which the handlers' dependencies are built.
 #[derive(Debug)]

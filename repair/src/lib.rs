@@ -27,6 +27,7 @@
 //! - [`meter`]: how safe the data is at the moment, and how that is known; [`jobs`]: what is left to do, and how fast it goes
 //! - [`drain`]: what it means to take drives out of use, judged before anybody asks for it; [`rebalance`]: where the ring would
 //!   have data; [`room`]: what may be filled
+//! - [`audit`]: recounts the ledgers, and compares the metadata with the drives
 //! - [`exposure`]: which objects are less safe than promised
 //! - [`daemon`]: the loop around it, on every node; whoever holds the lease acts, and all others wait for it to end
 //! - [`config`]: every time and bound; [`moments`]: where a test may have a process end

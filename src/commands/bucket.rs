@@ -6,11 +6,10 @@ use anyhow::Context as _;
 use cairn_admin_api::api::bucket::{
     Bucket, BucketLimitRequest, ListBucketsRequest, SetBucketLimitRequest, SetQuotaRequest,
 };
-use cairn_admin_api::api::timestamp;
 use cairn_admin_api::endpoints;
 use cairn_core::WallTime;
 use cairn_loadgen::quantity::parse_size;
-use cairn_node::format::bytes;
+use cairn_node::format::{bytes, timestamp};
 use clap::{Args, Subcommand};
 
 use crate::connection::ConnectionArgs;

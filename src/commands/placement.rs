@@ -16,6 +16,7 @@ pub enum PlacementCommand {
     #[command(
         after_help = "Examples:\n  cairn placement explain photos/2026/summer.jpg\n  cairn placement explain photos/film.mkv --from 1073741824 --json"
     )]
+    #[command(disable_version_flag = true)]
     Explain {
         /// An object or an extent id
         #[arg(value_name = "BUCKET/KEY|EXTENT")]

@@ -3,11 +3,10 @@
 use std::process::ExitCode;
 
 use cairn_admin_api::api::drive::{DriveReports, StartScrubRequest};
-use cairn_admin_api::api::timestamp;
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::WallTime;
 use cairn_loadgen::quantity::parse_size;
-use cairn_node::format::bytes;
+use cairn_node::format::{bytes, timestamp};
 use clap::Subcommand;
 
 use super::drive::report_name;

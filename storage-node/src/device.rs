@@ -108,7 +108,9 @@ fn mount_of(mountinfo: &str, path: &Path) -> Option<Mount> {
         let mut right = right.split(' ');
         Some(Mount { mount_point, filesystem: right.next()?.to_owned(), device: unescaped(right.next()?) })
     });
-    mounts.filter(|mount| path.starts_with(&mount.mount_point)).max_by_key(|mount| mount.mount_point.components().count())
+    mounts
+        .filter(|mount| path.starts_with(&mount.mount_point))
+        .max_by_key(|mount| mount.mount_point.components().count())
 }
 
 /// Decodes octal escapes, such as `\040` for a space.

@@ -78,10 +78,7 @@ async fn a_disk_is_drained_under_load_and_unplugged() {
     let drained = timeout(PATIENCE, server.ask_beside(&["drive", "drain", "disk-3", "--yes", "--wait"]));
     let said =
         memory.busy_while(std::slice::from_ref(&s3), &mut generator, drained).await.expect("it is empty in time");
-    assert!(
-        said.0.contains(&format!("drained {}", home.path().join("disk-3").display())) && said.1 == 0,
-        "{said:?}"
-    );
+    assert!(said.0.contains(&format!("drained {}", home.path().join("disk-3").display())) && said.1 == 0, "{said:?}");
     assert!(drives(&server).iter().all(|(label, _)| label != "disk-3"), "{:?}", drives(&server));
     let found = status(&server);
     let used: Vec<&str> = found["drives"].as_array().unwrap().iter().filter_map(|drive| drive["id"].as_str()).collect();

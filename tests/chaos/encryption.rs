@@ -61,7 +61,8 @@ async fn a_cluster_goes_over_to_tls_between_its_nodes_while_clients_write() {
 
     let section = "\n[node_tls]\ncertificate = \"node.crt\"\nkey = \"node.key\"\nauthorities = \"nodes-ca.crt\"\n";
     let mut written = 0;
-    for (step, expected) in [(format!("{section}allow_plaintext = true\n"), "remove `allow_plaintext`"), (section.to_owned(), "")]
+    for (step, expected) in
+        [(format!("{section}allow_plaintext = true\n"), "remove `allow_plaintext`"), (section.to_owned(), "")]
     {
         for (at, machine) in MACHINES.into_iter().enumerate() {
             let file = site.path(machine, "/etc/cairn/node.toml");
@@ -188,6 +189,10 @@ fn a_certificate_is_named_before_it_ends_whichever_node_is_asked() {
             std::thread::sleep(Duration::from_millis(200));
         }
         let (said, _) = site.run(machine, "cairn doctor");
-        assert_eq!(said.lines().filter(|line| line.contains("peer certificate") && line.contains("expires in")).count(), 2, "{said}");
+        assert_eq!(
+            said.lines().filter(|line| line.contains("peer certificate") && line.contains("expires in")).count(),
+            2,
+            "{said}"
+        );
     }
 }

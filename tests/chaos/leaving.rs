@@ -188,7 +188,10 @@ fn a_clock_that_is_an_hour_off_is_named_and_dates_nothing() {
 /// What `cairn raft status` says of the versions that entries are of.
 fn function(site: &mut Site) -> u64 {
     let (text, _) = site.run("one", "cairn raft status --json");
-    serde_json::from_str::<Value>(&text).ok().and_then(|status| status["state_machine_version"].as_u64()).unwrap_or_default()
+    serde_json::from_str::<Value>(&text)
+        .ok()
+        .and_then(|status| status["state_machine_version"].as_u64())
+        .unwrap_or_default()
 }
 
 /// What came with a version of the state machine.

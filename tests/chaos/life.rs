@@ -132,7 +132,8 @@ async fn only_a_root_key_asks_the_administration() {
     let (user, root) = (S3::new(&endpoint, user), S3::new(&endpoint, root));
     let mut asked = 0;
     for route in cairn_admin_api::endpoints::ALL {
-        let (method, path) = (route.method.as_str(), format!("/.cairn/v1/{}", route.path.replace("{access_key}", "KEY")));
+        let (method, path) =
+            (route.method.as_str(), format!("/.cairn/v1/{}", route.path.replace("{access_key}", "KEY")));
         let answers = [
             user.request(method, &path, "", &[], bytes::Bytes::new()).await,
             unsigned(method, &format!("{endpoint}{path}"), bytes::Bytes::new()).await,

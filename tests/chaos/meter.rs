@@ -6,10 +6,10 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use cairn_admin_api::api::placement::{Placement, Presence, Stripe};
 use cairn_core::Geometry;
 use cairn_harness::server::{Launch, Server};
 use cairn_harness::{S3, Seed, seed};
-use cairn_admin_api::api::placement::{Placement, Presence, Stripe};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use serde_json::Value;

@@ -102,7 +102,8 @@ async fn an_upload_from_before_is_waited_for_and_written_anew() {
     loop {
         let status: Value = serde_json::from_str(&server.ask_beside(&["status", "--json"]).await.0).unwrap();
         let jobs = status["repair"]["jobs"].as_array().unwrap();
-        let waits = |job: &Value| job["blocked_by"].as_str().is_some_and(|why| why.contains("uploads that began before"));
+        let waits =
+            |job: &Value| job["blocked_by"].as_str().is_some_and(|why| why.contains("uploads that began before"));
         if jobs.iter().any(|job| job["kind"] == "profile" && waits(job)) {
             break;
         }

@@ -239,7 +239,8 @@ async fn a_voter_that_is_removed_votes_no_more_until_it_is_added() {
     cluster.wait_until("three of four vote", PATIENCE, |status| status["metadata"]["voters"] == 3);
     // The one that leads has to hand the lead over first.
     let (status, victim) = (cluster.status(), cluster.leader());
-    let fourth = nodes.iter().find(|node| seen(&status, node)["is_voter"] == false).expect("the number of voters is odd");
+    let fourth =
+        nodes.iter().find(|node| seen(&status, node)["is_voter"] == false).expect("the number of voters is odd");
     let other = nodes.iter().find(|node| **node != victim && *node != fourth).unwrap();
     let id = member(&cluster, &victim);
     let mut memory = Memory::default();

@@ -183,9 +183,12 @@ fn documented_files_and_tests_exist() {
 #[test]
 fn admin_api_page_lists_exactly_the_endpoints() {
     let page = fs::read_to_string(root().join("docs/operations/admin-api.md")).unwrap();
-    let rows = page.lines().filter(|line| ["GET", "POST", "DELETE"].iter().any(|method| line.starts_with(&format!("| `{method}`"))));
+    let rows = page
+        .lines()
+        .filter(|line| ["GET", "POST", "DELETE"].iter().any(|method| line.starts_with(&format!("| `{method}`"))));
     let listed: Vec<_> = rows.map(|row| row.split('`').skip(1).step_by(2).take(2).collect::<Vec<_>>()).collect();
-    let endpoints: Vec<_> = cairn_admin_api::endpoints::ALL.iter().map(|route| [route.method.as_str(), route.path]).collect();
+    let endpoints: Vec<_> =
+        cairn_admin_api::endpoints::ALL.iter().map(|route| [route.method.as_str(), route.path]).collect();
     assert_eq!(listed, endpoints);
 }
 

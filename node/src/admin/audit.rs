@@ -4,7 +4,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cairn_admin_api::api::WAIT_SECONDS_MAX;
-use cairn_admin_api::api::audit::{Audit, AuditProgress, AuditReport, AuditRequest, AuditedBucket, AuditedDrive, Inventory, Mismatch, StartAuditRequest};
+use cairn_admin_api::api::audit::{
+    Audit, AuditProgress, AuditReport, AuditRequest, AuditedBucket, AuditedDrive, Inventory, Mismatch,
+    StartAuditRequest,
+};
 use cairn_core::{Clock, Drives};
 use cairn_metadata::Client;
 use cairn_repair::audit::{self, Comparison, inventory};
@@ -76,14 +79,20 @@ pub(super) async fn get(audits: Arc<Audits>, AuditRequest { id, wait }: AuditReq
 
 impl Audits {
     pub(super) fn new(parts: &AdminParts) -> Self {
-        Self { client: parts.client.clone(), drives: parts.drives.clone(), clock: parts.clock.clone(), latest: Mutex::default() }
+        Self {
+            client: parts.client.clone(),
+            drives: parts.drives.clone(),
+            clock: parts.clock.clone(),
+            latest: Mutex::default(),
+        }
     }
 
     async fn run(&self, physical: bool, progress: &watch::Sender<AuditProgress>) -> Result<AuditReport> {
         let (clock, started) = (&*self.clock, self.clock.elapsed());
         let view = self.client.read().await?;
         let (states, names) = (drive_states(&view)?, Names::read(&view)?);
-        let balance = audit::count(&view, clock, &|rows| drop(progress.send_replace(AuditProgress::Counting { rows }))).await?;
+        let balance =
+            audit::count(&view, clock, &|rows| drop(progress.send_replace(AuditProgress::Counting { rows }))).await?;
         let mut comparison = Comparison::default();
         if physical {
             let report = |stripes| drop(progress.send_replace(AuditProgress::Comparing { stripes }));
@@ -108,7 +117,11 @@ impl Audits {
                 inventory: comparison.drives.get(id).cloned().map(to_api),
             }
         });
-        let ledgers = balance.imbalances.into_iter().map(|Imbalance { of, kept, counted }| Mismatch { subject: of, recorded: kept, counted });
+        let ledgers = balance.imbalances.into_iter().map(|Imbalance { of, kept, counted }| Mismatch {
+            subject: of,
+            recorded: kept,
+            counted,
+        });
         let chunks = comparison.missing.iter().map(|(drive, name)| Mismatch {
             subject: format!("chunk {name}"),
             recorded: format!("on drive {drive}"),

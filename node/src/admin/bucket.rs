@@ -1,6 +1,8 @@
 //! Bucket usage, quotas and bucket limits. The state machine enforces the quotas and limits; these handlers only read and set them.
 
-use cairn_admin_api::api::bucket::{Bucket, BucketLimit, BucketLimitRequest, BucketPage, ListBucketsRequest, SetBucketLimitRequest, SetQuotaRequest};
+use cairn_admin_api::api::bucket::{
+    Bucket, BucketLimit, BucketLimitRequest, BucketPage, ListBucketsRequest, SetBucketLimitRequest, SetQuotaRequest,
+};
 use cairn_core::{BucketId, BucketName};
 use cairn_iam::user_id;
 use cairn_metadata::{Client, View, query};
@@ -28,7 +30,8 @@ pub(super) async fn list(client: Client, request: ListBucketsRequest) -> Result<
 pub(super) async fn set_quota(client: Client, request: SetQuotaRequest) -> Result<Bucket> {
     let (id, row) = find(&client.read().await?, &request.bucket)?;
     let current = row.quota.unwrap_or_default();
-    let quota = Quota { bytes: request.bytes.unwrap_or(current.bytes), objects: request.objects.unwrap_or(current.objects) };
+    let quota =
+        Quota { bytes: request.bytes.unwrap_or(current.bytes), objects: request.objects.unwrap_or(current.objects) };
     if quota != current {
         commit(&client, vec![Operation::SetQuota(id, quota)]).await?;
     }
@@ -45,7 +48,10 @@ pub(super) async fn get_limit(client: Client, BucketLimitRequest { user }: Bucke
     Ok(BucketLimit { user, buckets, limit, inherited: row.bucket_limit.is_none() })
 }
 
-pub(super) async fn set_limit(client: Client, SetBucketLimitRequest { user, max }: SetBucketLimitRequest) -> Result<BucketLimit> {
+pub(super) async fn set_limit(
+    client: Client,
+    SetBucketLimitRequest { user, max }: SetBucketLimitRequest,
+) -> Result<BucketLimit> {
     let owner = owner_id(&client.read().await?, user.as_deref())?;
     commit(&client, vec![Operation::SetBucketLimit(owner, max)]).await?;
     get_limit(client, BucketLimitRequest { user }).await

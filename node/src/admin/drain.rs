@@ -42,7 +42,13 @@ pub(super) async fn apply(drainer: Arc<Drainer>, request: DrainRequest) -> Resul
 impl Drainer {
     pub(super) fn new(parts: &AdminParts, nodes: &Arc<NodeDirectory>) -> Self {
         let AdminParts { drives, own, meter, clock, .. } = parts;
-        Self { nodes: nodes.clone(), drives: drives.clone(), local: own.clone(), meter: meter.clone(), clock: clock.clone() }
+        Self {
+            nodes: nodes.clone(),
+            drives: drives.clone(),
+            local: own.clone(),
+            meter: meter.clone(),
+            clock: clock.clone(),
+        }
     }
 
     /// Returns the plan and the operations that start it.
@@ -77,7 +83,8 @@ impl Drainer {
         };
         let to = if request.undo { DriveState::Active } else { DriveState::Draining };
         let changing = selected.iter().filter(|drive| states[drive].state != to);
-        let operations = changing.map(|&drive| Operation::SetDriveState { drive, from: states[&drive].state, to }).collect();
+        let operations =
+            changing.map(|&drive| Operation::SetDriveState { drive, from: states[&drive].state, to }).collect();
         let plan = DrainPlan {
             drives: selected.iter().map(|drive| (drive.to_string(), names.drive(*drive))).collect(),
             undo: request.undo,
@@ -96,7 +103,10 @@ impl Drainer {
     /// The device numbers of the local drives. Drives on one device share their free space.
     fn devices(&self) -> Devices {
         let drives = self.local.opened();
-        drives.iter().filter_map(|drive| Some((drive.drive(), std::fs::metadata(drive.dir().path()).ok()?.dev()))).collect()
+        drives
+            .iter()
+            .filter_map(|drive| Some((drive.drive(), std::fs::metadata(drive.dir().path()).ok()?.dev())))
+            .collect()
     }
 }
 

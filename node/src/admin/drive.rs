@@ -7,7 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_admin_api::Empty;
-use cairn_admin_api::api::drive::{AddDriveRequest, AddedDrive, DriveLocation, DriveReport, DriveReports, IdentifyRequest, Mount, PhysicalDisk, StartScrubRequest};
+use cairn_admin_api::api::drive::{
+    AddDriveRequest, AddedDrive, DriveLocation, DriveReport, DriveReports, IdentifyRequest, Mount, PhysicalDisk,
+    StartScrubRequest,
+};
 use cairn_cluster::Standing;
 use cairn_core::{ChunkStore as _, DriveId, NodeId};
 use cairn_metadata::Client;
@@ -23,8 +26,8 @@ use crate::drives::dev_layout::in_one_line;
 use crate::drives::local::OwnDrives;
 use crate::drives::names::Names;
 use crate::drives::replacement::{Newcomers, TakeInError};
-use crate::peers::view::Outlook;
 use crate::peers::rpc::ON_SITE;
+use crate::peers::view::Outlook;
 
 /// The timeout for a request to another node.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,12 +41,16 @@ type Owners = (Client, Arc<OwnDrives>, Option<Arc<Outlook>>);
 pub(super) enum DriveCommand {
     ScrubStatus,
     /// Without a drive, scrubs all of them.
-    StartScrub { drive: Option<DriveId>, bytes_per_second: u64 },
+    StartScrub {
+        drive: Option<DriveId>,
+        bytes_per_second: u64,
+    },
     Identify(DriveId),
 }
 
 pub(super) async fn add(adder: Option<Arc<Newcomers>>, request: AddDriveRequest) -> Result<AddedDrive> {
-    let adder = adder.ok_or_else(|| conflict("this node stores no data: its configuration lacks the role `storage`"))?;
+    let adder =
+        adder.ok_or_else(|| conflict("this node stores no data: its configuration lacks the role `storage`"))?;
     if !request.path.is_absolute() {
         return Err(invalid("path must be the absolute path of a directory"));
     }
@@ -57,7 +64,10 @@ pub(super) async fn scrub_status(owners: Owners, _: Empty) -> Result<DriveReport
     broadcast(owners, DriveCommand::ScrubStatus, None).await
 }
 
-pub(super) async fn start_scrub(owners: Owners, StartScrubRequest { bytes_per_second, drive }: StartScrubRequest) -> Result<DriveReports> {
+pub(super) async fn start_scrub(
+    owners: Owners,
+    StartScrubRequest { bytes_per_second, drive }: StartScrubRequest,
+) -> Result<DriveReports> {
     if bytes_per_second == 0 {
         return Err(invalid("bytes_per_second must be greater than zero"));
     }
@@ -75,7 +85,11 @@ fn find(client: &Client, name: &str) -> Result<(DriveId, NodeId)> {
 }
 
 /// Runs a command on this node and on all others, or `only` on one of the others.
-async fn broadcast((client, local, cluster): Owners, command: DriveCommand, only: Option<NodeId>) -> Result<DriveReports> {
+async fn broadcast(
+    (client, local, cluster): Owners,
+    command: DriveCommand,
+    only: Option<NodeId>,
+) -> Result<DriveReports> {
     let mut reports = DriveReports { drives: run_locally(&local, &command).await, ..DriveReports::default() };
     let mut replies = Vec::new();
     if let Some(cluster) = cluster.as_deref() {
@@ -83,7 +97,9 @@ async fn broadcast((client, local, cluster): Owners, command: DriveCommand, only
         let selected = members.0.iter().filter(|(node, _)| only.is_none_or(|only| only == **node));
         let calls = selected.map(|(&node, member)| async move {
             let reply: Result<Vec<DriveReport>> = match member.standing {
-                Standing::Alive => rpc::call(&cluster.pool, node, ON_SITE, &command, RPC_TIMEOUT).await.map_err(unavailable),
+                Standing::Alive => {
+                    rpc::call(&cluster.pool, node, ON_SITE, &command, RPC_TIMEOUT).await.map_err(unavailable)
+                }
                 liveness => Err(unavailable(format!("it is {liveness}"))),
             };
             (node, reply)
@@ -121,14 +137,24 @@ pub(super) async fn run_locally(local: &OwnDrives, command: &DriveCommand) -> Ve
             DriveCommand::StartScrub { .. } | DriveCommand::Identify(_) => continue,
         }
         let stats = engine::stats(&drive);
-        reports.push(DriveReport { drive: id.to_string(), scrub: stats.scrub, live_bytes: stats.live_bytes, disk, ..DriveReport::default() });
+        reports.push(DriveReport {
+            drive: id.to_string(),
+            scrub: stats.scrub,
+            live_bytes: stats.live_bytes,
+            disk,
+            ..DriveReport::default()
+        });
     }
     // The disk that an operator looks for is usually one that failed to open.
     if let DriveCommand::Identify(id) = *command
         && reports.is_empty()
         && let Some((_, path)) = local.failed().into_iter().find(|(drive, _)| *drive == id)
     {
-        reports.push(DriveReport { drive: id.to_string(), disk: Some(locate(id, path).await), ..DriveReport::default() });
+        reports.push(DriveReport {
+            drive: id.to_string(),
+            disk: Some(locate(id, path).await),
+            ..DriveReport::default()
+        });
     }
     reports
 }
@@ -139,7 +165,13 @@ async fn locate(drive: DriveId, directory: PathBuf) -> DriveLocation {
     let location = tokio::task::spawn_blocking(move || device::locate(drive, &path)).await;
     let device::Location { problem, mount, disks } =
         location.unwrap_or_else(|error| device::Location { problem: Some(error.to_string()), ..Default::default() });
-    let mount = mount.map(|device::Mount { mount_point, filesystem, device }| Mount { mount_point, filesystem, device });
-    let disks = disks.into_iter().map(|device::Disk { name, model, serial, bytes }| PhysicalDisk { name, model, serial, bytes });
+    let mount =
+        mount.map(|device::Mount { mount_point, filesystem, device }| Mount { mount_point, filesystem, device });
+    let disks = disks.into_iter().map(|device::Disk { name, model, serial, bytes }| PhysicalDisk {
+        name,
+        model,
+        serial,
+        bytes,
+    });
     DriveLocation { directory, problem, mount, disks: disks.collect() }
 }

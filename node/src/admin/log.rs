@@ -5,17 +5,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cairn_admin_api::api::WAIT_SECONDS_MAX;
+use cairn_admin_api::api::log::{LogChange, LogOutcome, LogPage, LogRequest, is_bucket_filter};
 use cairn_core::{BucketId, LogIndex, SessionId};
 use cairn_metadata::{Client, LogContent, LogEntry, LogReadError, MetadataNode, View};
 use cairn_state_machine::rows::bucket::{BucketRow, made_at, made_by};
 use cairn_state_machine::rows::session::{SessionKind, SessionRow};
 use cairn_state_machine::{Batch, Operation, Proposal, Row, RowError};
-use cairn_admin_api::api::WAIT_SECONDS_MAX;
-use cairn_admin_api::api::log::{LogChange, LogOutcome, LogPage, LogRequest, is_bucket_filter};
 
 use super::error::{Result, invalid};
 use crate::format::timestamp;
-
 
 /// The number of entries returned if the request has no start index.
 const ENTRIES_DEFAULT: u64 = 100;
@@ -32,7 +31,9 @@ pub(super) async fn read((node, client): (MetadataNode, Client), request: LogReq
         None => LogIndex((client.read_stale().index().0 + 1).saturating_sub(ENTRIES_DEFAULT)),
     };
     if request.wait > 0 {
-        let waited = tokio::time::timeout(Duration::from_secs(request.wait.min(WAIT_SECONDS_MAX)), node.until_applied(from)).await;
+        let waited =
+            tokio::time::timeout(Duration::from_secs(request.wait.min(WAIT_SECONDS_MAX)), node.until_applied(from))
+                .await;
         waited.unwrap_or_default();
     }
     let from = from.max(node.log_begins());
@@ -106,7 +107,8 @@ impl<'a> PageBuilder<'a> {
             for (operation_index, operation) in proposal.operations.iter().enumerate() {
                 let operation = operation.unguarded();
                 let described = operation.describe();
-                let created = matches!(operation, Operation::CreateBucket { .. }).then(|| made_by(entry.index, ordinal));
+                let created =
+                    matches!(operation, Operation::CreateBucket { .. }).then(|| made_by(entry.index, ordinal));
                 let (id, number) = (described.bucket.or(created), ordinal);
                 ordinal = ordinal.saturating_add(1);
                 let bucket = match (operation, id) {
@@ -120,7 +122,10 @@ impl<'a> PageBuilder<'a> {
                 }
                 let (outcome, refusal) = match &entry.refused {
                     None => (LogOutcome::Unknown, None),
-                    Some(refused) => match refused.iter().find(|(proposal, operation, _)| (*proposal, *operation) == (proposal_index, operation_index)) {
+                    Some(refused) => match refused
+                        .iter()
+                        .find(|(proposal, operation, _)| (*proposal, *operation) == (proposal_index, operation_index))
+                    {
                         Some((_, _, refusal)) => (LogOutcome::Refused, Some(refusal.to_string())),
                         None => (LogOutcome::Done, None),
                     },

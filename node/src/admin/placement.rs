@@ -7,10 +7,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_admin_api::api::drive::DriveState;
+use cairn_admin_api::api::placement::{Chunk, Extent, PlacedObject, Placement, PlacementRequest, Presence, Stripe};
 use cairn_core::{
     BucketName, ChunkError, ChunkName, DriveId, Drives, ExtentId, LogIndex, NodeId, ObjectKey, StripeId, VersionId,
     WriteId,
 };
+use cairn_metadata::Client;
 use cairn_metadata::query::{self, LocatedPlace};
 use cairn_placement::{Layout, Topology};
 use cairn_state_machine::operation::VersionChoice;
@@ -21,14 +24,10 @@ use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
 use cairn_state_machine::rows::topology::{DriveRow, NodeRow};
 use cairn_state_machine::{Row, RowError, RowSource};
 use futures::future::join_all;
-use cairn_admin_api::api::drive::DriveState;
-use cairn_admin_api::api::placement::{Chunk, Extent, PlacedObject, Placement, PlacementRequest, Presence, Stripe};
-use cairn_metadata::Client;
 
 use super::error::{Result, invalid, not_found};
 use super::status::drive_state;
 use crate::drives::names::Names;
-
 
 /// The most extents on a page. Each needs one request to a drive for every chunk of its stripe.
 const EXTENTS_MAX: usize = 16;
@@ -91,7 +90,8 @@ fn locate(
             chunks.push(locations);
         }
         Subject::Object(bucket, key) => {
-            let version = version(rows, &bucket, &key, request.version.as_deref().filter(|version| !version.is_empty()))?;
+            let version =
+                version(rows, &bucket, &key, request.version.as_deref().filter(|version| !version.is_empty()))?;
             let Some((attributes, content)) = version.object() else {
                 return Err(not_found(format!("{bucket}/{} is a delete marker", key.as_str())));
             };
@@ -121,12 +121,7 @@ fn locate(
     Ok((Placement { index: index.0, object, extents, next }, chunks))
 }
 
-fn version(
-    rows: &impl RowSource,
-    bucket: &BucketName,
-    key: &ObjectKey,
-    version: Option<&str>,
-) -> Result<ObjectRow> {
+fn version(rows: &impl RowSource, bucket: &BucketName, key: &ObjectKey, version: Option<&str>) -> Result<ObjectRow> {
     let choice = match version {
         None => VersionChoice::Newest,
         Some("null") => VersionChoice::Null,
@@ -257,7 +252,10 @@ mod tests {
         let write: WriteId = "00000000000000ab-1f".parse().unwrap();
         assert_eq!(subject("00000000000000ab-1f.7").unwrap(), Subject::Extent(ExtentId { write, ordinal: 7 }));
         for malformed in ["", "photos", "00000000000000ab-1f", "00000000000000ab-1f.x", "/key"] {
-            assert!(matches!(subject(malformed), Err(error) if error.0.code == cairn_admin_api::ErrorCode::InvalidRequest), "{malformed}");
+            assert!(
+                matches!(subject(malformed), Err(error) if error.0.code == cairn_admin_api::ErrorCode::InvalidRequest),
+                "{malformed}"
+            );
         }
     }
 }

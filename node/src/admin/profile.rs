@@ -4,7 +4,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use cairn_admin_api::Empty;
-use cairn_admin_api::api::profile::{self as api, ApplyProfileRequest, Profile, ProfilePlan, ProfilePlanRequest, Profiles, PutProfileRequest};
+use cairn_admin_api::api::profile::{
+    self as api, ApplyProfileRequest, Profile, ProfilePlan, ProfilePlanRequest, Profiles, PutProfileRequest,
+};
 use cairn_core::{Drives, Geometry};
 use cairn_metadata::{Client, View, query};
 use cairn_repair::census::drive_states;
@@ -64,7 +66,8 @@ pub(super) async fn put(client: Client, request: PutProfileRequest) -> Result<Pr
     let all = query::profiles(&view)?;
     // Profiles are never deleted, so ids are never reused.
     let next = ProfileId(all.last().map_or(0, |(id, _)| id.0 + 1));
-    let (id, from) = all.iter().find(|(_, row)| row.class == class).map_or((next, None), |(id, row)| (*id, Some(row.geometry)));
+    let (id, from) =
+        all.iter().find(|(_, row)| row.class == class).map_or((next, None), |(id, row)| (*id, Some(row.geometry)));
     let drives = active_drives(&view)?;
     if geometry.fit(drives).is_none() {
         let required = geometry.m() + 1;
@@ -78,11 +81,15 @@ pub(super) async fn plan((client, drives): (Client, Arc<Drives>), request: Profi
     estimate(&client.read().await?, &drives, &request.bucket, &request.class)
 }
 
-pub(super) async fn apply((client, drives): (Client, Arc<Drives>), request: ApplyProfileRequest) -> Result<ProfilePlan> {
+pub(super) async fn apply(
+    (client, drives): (Client, Arc<Drives>),
+    request: ApplyProfileRequest,
+) -> Result<ProfilePlan> {
     let view = client.read().await?;
     let plan = estimate(&view, &drives, &request.bucket, &request.class)?;
     let ((id, _), (profile, _)) = (bucket::find(&view, &request.bucket)?, by_class(&view, &request.class)?);
-    let config = BucketConfig::Profile(BucketProfile { profile, recoded: false, lowers: request.allow_lower_redundancy });
+    let config =
+        BucketConfig::Profile(BucketProfile { profile, recoded: false, lowers: request.allow_lower_redundancy });
     commit(&client, vec![Operation::PutBucketConfig { id, config }]).await?;
     Ok(plan)
 }

@@ -24,7 +24,8 @@ pub(super) async fn get(status: Arc<StatusService>, _: Empty) -> Result<Quaranti
 
 /// Also starts the reconciliation scan that marks the purged chunks as garbage.
 pub(super) async fn purge(client: Client, request: PurgeRequest) -> Result<Empty> {
-    let writes = parse_token(&request.token).ok_or_else(|| invalid("token: expected the token of a quarantine listing"))?;
+    let writes =
+        parse_token(&request.token).ok_or_else(|| invalid("token: expected the token of a quarantine listing"))?;
     let purges = writes.iter().copied().map(Operation::PurgeQuarantine);
     let outcomes = client.propose(purges.chain([Operation::OrderRepair(RepairOrder::Run)]).collect()).await?;
     for (write, outcome) in writes.iter().zip(outcomes) {
@@ -36,27 +37,30 @@ pub(super) async fn purge(client: Client, request: PurgeRequest) -> Result<Empty
 }
 
 pub(super) fn summarize(scan: &Redundancy) -> Quarantine {
-        let found = &scan.quarantine.sessions;
-        let sessions = found.iter().map(|(id, session)| {
-            let reason = match session.reason {
-                QuarantineReason::UnknownSession => "unknown-session",
-                QuarantineReason::LostRenewal => "lost-renewal",
-                QuarantineReason::NearRollback => "near-rollback",
-            };
-            QuarantinedSession { id: id.to_string(), reason: reason.to_owned(), chunks: session.chunks, bytes: session.bytes }
-        });
-        let writes: Vec<_> = found
-            .iter()
-            .map(|(&session, found)| WriteId { session, counter: found.last_counter }.to_string())
-            .collect();
-Quarantine {
-            chunks: scan.quarantine.chunks(),
-            bytes: found.values().map(|session| session.bytes).sum(),
-            complete: scan.as_of_index.is_some() && !scan.quarantine.incomplete,
-            sessions: sessions.collect(),
-            token: writes.join("."),
+    let found = &scan.quarantine.sessions;
+    let sessions = found.iter().map(|(id, session)| {
+        let reason = match session.reason {
+            QuarantineReason::UnknownSession => "unknown-session",
+            QuarantineReason::LostRenewal => "lost-renewal",
+            QuarantineReason::NearRollback => "near-rollback",
+        };
+        QuarantinedSession {
+            id: id.to_string(),
+            reason: reason.to_owned(),
+            chunks: session.chunks,
+            bytes: session.bytes,
         }
+    });
+    let writes: Vec<_> =
+        found.iter().map(|(&session, found)| WriteId { session, counter: found.last_counter }.to_string()).collect();
+    Quarantine {
+        chunks: scan.quarantine.chunks(),
+        bytes: found.values().map(|session| session.bytes).sum(),
+        complete: scan.as_of_index.is_some() && !scan.quarantine.incomplete,
+        sessions: sessions.collect(),
+        token: writes.join("."),
     }
+}
 
 /// The last write of each session that a token names.
 fn parse_token(token: &str) -> Option<Vec<WriteId>> {

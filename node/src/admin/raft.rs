@@ -76,7 +76,9 @@ pub(super) async fn change(nodes: Arc<NodeDirectory>, command: RaftCommand) -> R
     match command {
         RaftCommand::TransferLeadership { member } => nodes.raft.hand_lead(member, TRANSFER_TIMEOUT).await?,
         RaftCommand::AddVoter { member } => add_voter(&nodes, member).await?,
-        RaftCommand::RemoveVoter { member, allow_fewer_voters } => remove_voter(&nodes, member, allow_fewer_voters).await?,
+        RaftCommand::RemoveVoter { member, allow_fewer_voters } => {
+            remove_voter(&nodes, member, allow_fewer_voters).await?
+        }
         RaftCommand::ConfirmClock => drop(nodes.raft.believe_clock()?),
     }
     Ok(status(&nodes.raft))
@@ -98,7 +100,11 @@ async fn add_voter(NodeDirectory { raft, client, .. }: &NodeDirectory, member: u
 }
 
 /// A live member becomes a learner. A dead one is removed from the group, and its id is retired.
-async fn remove_voter(NodeDirectory { raft, client, cluster }: &NodeDirectory, member: u64, allow_fewer: bool) -> Result<()> {
+async fn remove_voter(
+    NodeDirectory { raft, client, cluster }: &NodeDirectory,
+    member: u64,
+    allow_fewer: bool,
+) -> Result<()> {
     let cluster = cluster.as_ref().ok_or_else(|| conflict("a standalone server is its own only voter"))?;
     let Some(known) = find(raft, member) else {
         // Completes an earlier removal that may have been interrupted.
@@ -106,7 +112,8 @@ async fn remove_voter(NodeDirectory { raft, client, cluster }: &NodeDirectory, m
     };
     let dead = is_dead(cluster, known.node).await;
     let gossip = cluster.members.borrow().clone();
-    let (before, after) = voters::wanted_without(known.node, client, &raft.status().members, cluster.me, &gossip).map_err(unavailable)?;
+    let (before, after) =
+        voters::wanted_without(known.node, client, &raft.status().members, cluster.me, &gossip).map_err(unavailable)?;
     if after < before && !allow_fewer {
         let name = Names::read(&client.read_stale())?.node(known.node);
         return Err(conflict(format_args!(

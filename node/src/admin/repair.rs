@@ -13,9 +13,10 @@ pub(super) async fn control(client: Client, command: RepairCommand) -> Result<Em
         RepairCommand::Pause => RepairOrder::Pause(true),
         RepairCommand::Resume => RepairOrder::Pause(false),
         RepairCommand::Run => RepairOrder::Run,
-        RepairCommand::Throttle { bytes_per_second, automatic } => {
-            RepairOrder::Throttle { bytes_per_second: bytes_per_second.filter(|&limit| limit > 0), regardless: !automatic }
-        }
+        RepairCommand::Throttle { bytes_per_second, automatic } => RepairOrder::Throttle {
+            bytes_per_second: bytes_per_second.filter(|&limit| limit > 0),
+            regardless: !automatic,
+        },
         RepairCommand::StartRebalance => RepairOrder::Rebalance,
         RepairCommand::StopRebalance => RepairOrder::StopRebalancing(None),
     };

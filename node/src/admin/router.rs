@@ -22,7 +22,10 @@ use super::error::{AdminError, Result, invalid};
 use super::node::NodeDirectory;
 use super::status::StatusService;
 use super::unreadable::UnreadableScanner;
-use super::{AdminParts, audit, bucket, drain, drive, log, node, placement, profile, quarantine, raft, rebalance, repair, secret, status, unreadable, user};
+use super::{
+    AdminParts, audit, bucket, drain, drive, log, node, placement, profile, quarantine, raft, rebalance, repair,
+    secret, status, unreadable, user,
+};
 
 /// Builds the router. The second argument of each line is all that the handler can access.
 pub(super) fn build(parts: &AdminParts, status: &Arc<StatusService>, scanner: &Arc<UnreadableScanner>) -> Router {
@@ -36,7 +39,11 @@ pub(super) fn build(parts: &AdminParts, status: &Arc<StatusService>, scanner: &A
 
     let mut routes = Routes::default();
     routes.add(api::GET_STATUS, status, status::get);
-    routes.add(api::CHECK_NODES, &(nodes.clone(), parts.certificates.clone(), parts.clock.clone()), node::check::check_all);
+    routes.add(
+        api::CHECK_NODES,
+        &(nodes.clone(), parts.certificates.clone(), parts.clock.clone()),
+        node::check::check_all,
+    );
     routes.add(api::CAN_STOP_NODE, status, node::can_stop::check);
     routes.add(api::REMOVE_NODE, &nodes, node::removal::remove);
     routes.add(api::SET_ZONE, &nodes, node::set_zone);
@@ -48,7 +55,11 @@ pub(super) fn build(parts: &AdminParts, status: &Arc<StatusService>, scanner: &A
     routes.add(api::START_SCRUB, &owners, drive::start_scrub);
     routes.add(api::PLAN_DRAIN, &drainer, drain::plan);
     routes.add(api::DRAIN, &drainer, drain::apply);
-    routes.add(api::PLAN_REBALANCE, &(client.clone(), parts.drives.clone(), parts.meter.clone(), parts.clock.clone()), rebalance::plan);
+    routes.add(
+        api::PLAN_REBALANCE,
+        &(client.clone(), parts.drives.clone(), parts.meter.clone(), parts.clock.clone()),
+        rebalance::plan,
+    );
     routes.add(api::CONTROL_REPAIR, client, repair::control);
     routes.add(api::GET_QUARANTINE, status, quarantine::get);
     routes.add(api::PURGE_QUARANTINE, client, quarantine::purge);
@@ -146,7 +157,8 @@ fn decode<Q: DeserializeOwned>(route: &Route, uri: &Uri, body: &[u8]) -> Result<
     let query = uri.query().unwrap_or_default();
     let json = match route.input() {
         Input::Query => {
-            return serde_urlencoded::from_str(query).map_err(|error| invalid(format_args!("invalid query string: {error}")));
+            return serde_urlencoded::from_str(query)
+                .map_err(|error| invalid(format_args!("invalid query string: {error}")));
         }
         Input::Path { prefix, name } => &path_parameter(uri, prefix, name),
         Input::Body if body.is_empty() => &b"{}"[..],
@@ -226,7 +238,10 @@ mod tests {
     #[tokio::test]
     async fn malformed_queries_are_invalid_requests() {
         for query in ["from=x", "from", "wait=-1", "limit=7"] {
-            assert!(matches!(error("GET", &format!("log?{query}"), "").await, (400, ErrorCode::InvalidRequest, _)), "{query}");
+            assert!(
+                matches!(error("GET", &format!("log?{query}"), "").await, (400, ErrorCode::InvalidRequest, _)),
+                "{query}"
+            );
         }
     }
 
@@ -236,7 +251,12 @@ mod tests {
             ("DELETE", "users/a%2Bb/c", "", r#"{"access_key":"a+b/c"}"#),
             ("GET", "log?bucket=a-b.c&from=7&wait=20", "", r#"{"bucket":"a-b.c","from":7,"wait":20}"#),
             ("POST", "audit", "", r#"{"physical":false}"#),
-            ("POST", "raft", r#"{"action": "add_voter", "member": 18446744073709551615}"#, r#"{"action":"add_voter","member":18446744073709551615}"#),
+            (
+                "POST",
+                "raft",
+                r#"{"action": "add_voter", "member": 18446744073709551615}"#,
+                r#"{"action":"add_voter","member":18446744073709551615}"#,
+            ),
         ] {
             let (status, code, message) = error(method, target, body).await;
             let parse = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap();

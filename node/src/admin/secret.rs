@@ -111,7 +111,11 @@ async fn distribute(cluster: &Outlook, nodes: &[&Node], next: Fingerprint, accep
         return Err(incomplete(failure));
     }
     let has_other = |accepts: &Accepts| accepts.secrets.first() != Some(&next);
-    if replies.iter().any(|reply| reply.result.as_ref().is_ok_and(has_other)) { Err(concurrent_rotation()) } else { Ok(()) }
+    if replies.iter().any(|reply| reply.result.as_ref().is_ok_and(has_other)) {
+        Err(concurrent_rotation())
+    } else {
+        Ok(())
+    }
 }
 
 async fn broadcast<'a>(cluster: &Outlook, nodes: &[&'a Node], request: &Ask) -> Vec<NodeReply<'a>> {
@@ -119,7 +123,9 @@ async fn broadcast<'a>(cluster: &Outlook, nodes: &[&'a Node], request: &Ask) -> 
         let id = node.id.parse::<NodeId>().expect("the id was formatted from a NodeId");
         let result = if id == cluster.me.node {
             let (manager, request) = (cluster.doorkeeper.clone(), request.clone());
-            Ok(tokio::task::spawn_blocking(move || manager.act(request)).await.expect("writing the secrets file does not panic"))
+            Ok(tokio::task::spawn_blocking(move || manager.act(request))
+                .await
+                .expect("writing the secrets file does not panic"))
         } else {
             secret_manager::ask(&cluster.pool, id, request).await
         };
@@ -164,7 +170,9 @@ fn first_failure(replies: &[NodeReply<'_>]) -> Option<String> {
     replies.iter().find_map(|NodeReply { node, result }| {
         let reason = match result {
             Ok(accepts) => accepts.problem.clone()?,
-            Err(CallError::Declined(_, Declined::NoMethod)) => "its release does not support rotation: upgrade it first".to_owned(),
+            Err(CallError::Declined(_, Declined::NoMethod)) => {
+                "its release does not support rotation: upgrade it first".to_owned()
+            }
             Err(CallError::Refused(_, refusal)) => refusal.to_string(),
             Err(_) => "it does not respond".to_owned(),
         };
@@ -177,5 +185,7 @@ fn concurrent_rotation() -> AdminError {
 }
 
 fn incomplete(reason: String) -> AdminError {
-    conflict(format_args!("not every node has the new secret, so the old one remains valid: {reason}. Run the command again"))
+    conflict(format_args!(
+        "not every node has the new secret, so the old one remains valid: {reason}. Run the command again"
+    ))
 }

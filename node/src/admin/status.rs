@@ -24,7 +24,7 @@ use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, MetadataNode};
 use cairn_repair::{FaultQueue, Meter, Pace};
 
-use self::probe::{Probes};
+use self::probe::Probes;
 use self::report::Sources;
 pub(super) use self::report::drive_state;
 use super::AdminParts;
@@ -32,9 +32,9 @@ use super::error::Result;
 use super::rpc::{self, RpcError};
 use crate::drives::local::OwnDrives;
 use crate::drives::names::Names;
-use crate::peers::view::Outlook;
 use crate::peers::certificates::Certificates;
 use crate::peers::rpc::STATUS;
+use crate::peers::view::Outlook;
 
 /// The timeout for a request to the repair coordinator.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);

@@ -19,8 +19,8 @@ use super::error::{Result, invalid, unavailable};
 use super::rpc::{self, RpcError};
 use super::{AdminParts, bucket};
 use crate::format::timestamp;
-use crate::peers::view::Outlook;
 use crate::peers::rpc::UNREADABLE;
+use crate::peers::view::Outlook;
 
 /// The most versions on a page.
 const PAGE_MAX: usize = 1000;
@@ -78,7 +78,8 @@ impl UnreadableScanner {
 }
 
 fn page(view: &View, unavailable: &Away, mut walk: Walk, clock: &dyn Clock) -> Result<UnreadablePage, RowError> {
-    let mut page = UnreadablePage { index: view.index().0, truncated: unavailable.is_cut_short(), ..UnreadablePage::default() };
+    let mut page =
+        UnreadablePage { index: view.index().0, truncated: unavailable.is_cut_short(), ..UnreadablePage::default() };
     if unavailable.is_nothing() {
         return Ok(page);
     }

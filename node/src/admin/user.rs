@@ -57,7 +57,9 @@ pub(super) async fn list(users: Arc<Users>, request: ListUsersRequest) -> Result
     let (mut page, mut failure) = (UserPage::default(), None::<RowError>);
     users.client.read().await?.scan(&from, Some(&table_end(Table::AccessKey)), &mut |key, value| {
         match AccessKeyRow::parse_key(key).and_then(|id| Ok(users.describe(&id, &AccessKeyRow::decode(key, value)?))) {
-            Ok(Some(_)) if page.users.len() == limit => page.next = page.users.last().map(|user| user.access_key.clone()),
+            Ok(Some(_)) if page.users.len() == limit => {
+                page.next = page.users.last().map(|user| user.access_key.clone())
+            }
             Ok(user) => page.users.extend(user),
             Err(error) => failure = Some(error),
         }
@@ -83,19 +85,29 @@ impl Users {
     /// `None` for a usable root key, which can be neither listed nor deleted.
     fn describe(&self, access_key: &str, row: &AccessKeyRow) -> Option<User> {
         let undecryptable = self.sealer.decrypt(access_key, &row.sealed_secret).is_err();
-        (!row.root || undecryptable).then(|| User { id: user_id(self.cluster, access_key), access_key: access_key.to_owned(), undecryptable })
+        (!row.root || undecryptable).then(|| User {
+            id: user_id(self.cluster, access_key),
+            access_key: access_key.to_owned(),
+            undecryptable,
+        })
     }
 
     /// Generates and stores a secret key.
     async fn issue(&self, access_key: String) -> Result<UserCredentials> {
         let mut random = Zeroizing::new([0; 30]);
         self.entropy.fill(&mut *random);
-        let user = UserCredentials { id: user_id(self.cluster, &access_key), access_key, secret_key: BASE64.encode(&random[..]) };
+        let user = UserCredentials {
+            id: user_id(self.cluster, &access_key),
+            access_key,
+            secret_key: BASE64.encode(&random[..]),
+        };
         let encrypted = self.sealer.encrypt(&user.access_key, &user.secret_key, &*self.entropy).map_err(unavailable)?;
         let put = Operation::PutAccessKey { id: user.access_key.clone(), sealed_secret: encrypted.into(), root: false };
         match &self.client.propose(vec![put]).await?[..] {
             [Outcome::Done] => Ok(user),
-            [Outcome::Refused(full @ Refusal::InsufficientCapacity)] => Err(AdminError(ApiError::new(ErrorCode::InsufficientStorage, full))),
+            [Outcome::Refused(full @ Refusal::InsufficientCapacity)] => {
+                Err(AdminError(ApiError::new(ErrorCode::InsufficientStorage, full)))
+            }
             outcomes => Err(unavailable(format_args!("the key was not stored: {outcomes:?}"))),
         }
     }

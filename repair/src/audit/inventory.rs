@@ -1,5 +1,5 @@
 //! Compares the chunks on the drives with those that one view of the metadata references.
-//! 
+//!
 //! The view is held throughout, so every chunk that it references was durable beforehand and cannot be collected (invariants 4
 //! and 7): a chunk that is not found is really missing. An unreferenced chunk may have been written since, so it is checked again
 //! in a newer view. A range of chunks is listed only if its digest differs from the expected one.
@@ -17,7 +17,6 @@ use cairn_state_machine::{RowError, RowSource};
 use futures::future::join_all;
 
 use crate::quarantine::Quarantine;
-
 
 /// The number of stripes compared, and of chunks listed, at a time.
 const PAGE: usize = 1024;
@@ -103,14 +102,15 @@ impl<'a> Comparer<'a> {
                 referenced.entry(placed.drive).or_default().insert(name);
             }
         }
-        let requests = self.inventories.iter().filter(|(_, inventory)| inventory.problem.is_none()).map(|(&drive, _)| {
-            let expected = referenced.remove(&drive).unwrap_or_default();
-            let drives = self.drives;
-            async move {
-                let count = expected.len() as u64;
-                (drive, count, compare(drives, drive, range, expected).await)
-            }
-        });
+        let requests =
+            self.inventories.iter().filter(|(_, inventory)| inventory.problem.is_none()).map(|(&drive, _)| {
+                let expected = referenced.remove(&drive).unwrap_or_default();
+                let drives = self.drives;
+                async move {
+                    let count = expected.len() as u64;
+                    (drive, count, compare(drives, drive, range, expected).await)
+                }
+            });
         for (drive, expected, response) in join_all(requests.collect::<Vec<_>>()).await {
             let inventory = self.inventories.entry(drive).or_default();
             match response {
@@ -139,10 +139,7 @@ impl<'a> Comparer<'a> {
     }
 
     /// Checks the unreferenced chunks again in a newer view, and returns the result.
-    pub(super) fn finish(
-        mut self,
-        newer: &impl RowSource,
-    ) -> Result<Comparison, RowError> {
+    pub(super) fn finish(mut self, newer: &impl RowSource) -> Result<Comparison, RowError> {
         let garbage = garbage(newer)?;
         for (drive, name) in &self.unreferenced {
             let row = StripeRow::get(newer, &name.stripe)?;

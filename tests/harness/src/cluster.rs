@@ -189,7 +189,8 @@ impl Cluster {
         let began = Instant::now();
         loop {
             let status = self.status();
-            let leads = status["nodes"].as_array().and_then(|nodes| nodes.iter().find(|node| node["is_leader"] == true));
+            let leads =
+                status["nodes"].as_array().and_then(|nodes| nodes.iter().find(|node| node["is_leader"] == true));
             if let Some(leader) = leads
                 && let Some(found) = self.nodes().into_iter().find(|node| Some(&*node.id) == leader["id"].as_str())
             {

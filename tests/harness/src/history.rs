@@ -218,10 +218,7 @@ impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { key, operations, explained, .. } = self;
         if self.undecided {
-            writeln!(
-                f,
-                "linearizability of {key} is undecided: too many operations overlap."
-            )?;
+            writeln!(f, "linearizability of {key} is undecided: too many operations overlap.")?;
         } else {
             writeln!(f, "the history of {key} is not linearizable.")?;
         }

@@ -233,8 +233,7 @@ impl Server {
 
     /// Waits for the server to exit on its own.
     pub fn wait_for_end(mut self, patience: Duration) -> ExitStatus {
-        ended(&mut self.child, patience)
-            .unwrap_or_else(|| panic!("the server did not exit within {patience:?}"))
+        ended(&mut self.child, patience).unwrap_or_else(|| panic!("the server did not exit within {patience:?}"))
     }
 
     /// Runs a `cairn` command against this server. Returns stdout and the exit code.

@@ -192,7 +192,8 @@ impl Site {
             let hasty = PATIENCE_OF_NODES.iter().chain(&grace).find(|(name, _)| line.starts_with(name));
             hasty.map_or_else(|| line.to_owned(), |(name, seconds)| format!("{name} = {seconds}"))
         };
-        std::fs::write(&config, text.lines().map(|text| line(text) + "\n").collect::<String>()).expect("node.toml is writable");
+        std::fs::write(&config, text.lines().map(|text| line(text) + "\n").collect::<String>())
+            .expect("node.toml is writable");
         let mut command = Command::new(&self.program);
         command
             .arg("node")

@@ -170,7 +170,8 @@ impl Workload {
             Some((200, head, body)) => {
                 let etag = etag(&head);
                 let contents = self.contents.borrow();
-                let sent = contents.get(&etag).unwrap_or_else(|| panic!("{key} has an ETag that was never written: {etag}"));
+                let sent =
+                    contents.get(&etag).unwrap_or_else(|| panic!("{key} has an ETag that was never written: {etag}"));
                 assert!(*sent == body, "{key}: {} bytes came back that are not those of {etag}", body.len());
                 if let Some(known) = known {
                     known.insert(key.to_owned(), etag.clone());

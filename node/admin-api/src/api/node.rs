@@ -172,7 +172,8 @@ pub enum FindNodeError {
 
 /// Finds a node by a prefix of its id, by its address, or by its S3 endpoint with or without the scheme.
 pub fn find_node<'n>(nodes: &'n [Node], name: &str) -> Result<&'n Node, FindNodeError> {
-    let is_address = |address: &String| address == name || address.split_once("://").is_some_and(|(_, rest)| rest == name);
+    let is_address =
+        |address: &String| address == name || address.split_once("://").is_some_and(|(_, rest)| rest == name);
     let is_match = |node: &&Node| node.id.starts_with(name) || node.s3.iter().chain(&node.address).any(is_address);
     let found: Vec<&Node> = nodes.iter().filter(|node| !name.is_empty() && is_match(node)).collect();
     match found[..] {
@@ -187,8 +188,8 @@ mod tests {
     use super::*;
 
     fn node(id: &str, port: u16) -> Node {
-let (address, s3) = (Some(format!("10.0.0.1:{port}")), Some(format!("http://10.0.0.1:{}", port + 1)));
-Node { id: id.to_owned(), address, s3, ..Node::default() }
+        let (address, s3) = (Some(format!("10.0.0.1:{port}")), Some(format!("http://10.0.0.1:{}", port + 1)));
+        Node { id: id.to_owned(), address, s3, ..Node::default() }
     }
 
     #[test]

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use cairn_admin_api::api::node::{CanStop, CanStopRequest, Node, find_node};
 use cairn_cluster::Standing;
 use cairn_core::{DriveId, Drives, Geometry, NodeId};
 use cairn_metadata::View;
@@ -22,7 +23,6 @@ use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::DriveState;
 use cairn_state_machine::{RowError, RowSource};
 use futures::future::join_all;
-use cairn_admin_api::api::node::{CanStop, CanStopRequest, Node, find_node};
 
 use crate::admin::error::Result;
 use crate::admin::status::StatusService;
@@ -30,7 +30,6 @@ use crate::drives::names::Names;
 use crate::format::counted;
 use crate::peers::node_info;
 use crate::peers::view::Outlook;
-
 
 /// The number of stripes that one blocking task examines, in a few milliseconds.
 const STEP_STRIPES: usize = 4096;
@@ -41,7 +40,12 @@ type ReadyNodes = BTreeMap<NodeId, Option<BTreeSet<DriveId>>>;
 pub(in crate::admin) async fn check(service: Arc<StatusService>, request: CanStopRequest) -> Result<CanStop> {
     let status = service.cluster().await?;
     let node = find_node(&status.nodes, &request.node)?;
-    let verdict = |reasons: Vec<String>| CanStop { node: node.id.clone(), name: node.name().to_owned(), safe: reasons.is_empty(), reasons };
+    let verdict = |reasons: Vec<String>| CanStop {
+        node: node.id.clone(),
+        name: node.name().to_owned(),
+        safe: reasons.is_empty(),
+        reasons,
+    };
     let Some(cluster) = &service.outlook else {
         return Ok(verdict(vec!["it is the only node: nothing is served while it is stopped".to_owned()]));
     };
@@ -90,7 +94,7 @@ async fn ready_nodes(cluster: &Outlook, drives: &Drives, nodes: &[Node], stoppin
     join_all(probes).await.into_iter().flatten().collect()
 }
 
-/// The reasons reasons a remaining node could not write.
+/// The reasons why a remaining node could not write.
 fn writers(geometry: Geometry, left: &BTreeSet<DriveId>, present: &ReadyNodes) -> Vec<String> {
     if geometry.fit(left.len()).is_none() {
         return vec![format!("{} would be left, and data of {geometry} needs more", counted(left.len(), "drive"))];
@@ -119,10 +123,7 @@ fn voters(nodes: &[Node], ready: &BTreeSet<NodeId>, stopping: &Node) -> Vec<Stri
         nodes.iter().filter(|node| node.id != stopping.id && !is_ready(&node)).map(Node::name).collect();
     let because =
         if down.is_empty() { String::new() } else { format!("; down or still starting: {}", down.join(", ")) };
-    vec![format!(
-        "{left} of {} voters would be left, and a quorum needs {majority}{because}",
-        voters.len()
-    )]
+    vec![format!("{left} of {} voters would be left, and a quorum needs {majority}{because}", voters.len())]
 }
 
 /// Counts the stripes that would have more than m chunks unavailable without these drives.
@@ -141,7 +142,11 @@ async fn count_unreadable(view: View, unavailable: BTreeSet<DriveId>) -> Result<
     }
 }
 
-fn step(rows: &impl RowSource, from: &[u8], unavailable: &BTreeSet<DriveId>) -> Result<(u64, Option<Vec<u8>>), RowError> {
+fn step(
+    rows: &impl RowSource,
+    from: &[u8],
+    unavailable: &BTreeSet<DriveId>,
+) -> Result<(u64, Option<Vec<u8>>), RowError> {
     let (mut seen, mut unreadable, mut next, mut failure) = (0, 0, None, None);
     rows.scan(from, Some(&table_end(Table::Stripe)), &mut |key, value| {
         if seen == STEP_STRIPES {
@@ -221,7 +226,11 @@ mod tests {
         };
         let left = drives(&[1, 2]);
         assert_eq!(writers(geometry, &left, &present(Some(&[1, 2, 3]))), Vec::<String>::new());
-        assert_eq!(writers(geometry, &left, &present(None)), Vec::<String>::new(), "the node does not report its drives");
+        assert_eq!(
+            writers(geometry, &left, &present(None)),
+            Vec::<String>::new(),
+            "the node does not report its drives"
+        );
         let reasons = writers(geometry, &left, &present(Some(&[2, 3])));
         assert!(reasons.len() == 1 && reasons[0].contains("1 of the 2 drives"), "{reasons:?}");
         let reasons = writers(geometry, &drives(&[1]), &present(None));

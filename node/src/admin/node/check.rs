@@ -13,10 +13,10 @@ use tokio::net::TcpStream;
 
 use super::NodeDirectory;
 use crate::admin::error::Result;
-use crate::admin::status::probe::{ProbeError};
-use crate::peers::view::Outlook;
+use crate::admin::status::probe::ProbeError;
 use crate::peers::certificates::Certificates;
 use crate::peers::node_info;
+use crate::peers::view::Outlook;
 
 /// The timeout for connecting to an S3 endpoint.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

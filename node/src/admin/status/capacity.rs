@@ -1,22 +1,22 @@
 //! The capacity part of the status: which drives are full or nearly full, and which jobs that blocks.
 
+use cairn_admin_api::api::drive::{Drive, DriveState};
+use cairn_admin_api::api::repair::JobKind;
+use cairn_admin_api::api::status::{Capacity, ClusterStatus, DriveCapacity, Fullness};
 use cairn_core::DriveId;
 use cairn_core::capacity;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::{Row, RowError, RowSource};
-use cairn_admin_api::api::drive::{Drive, DriveState};
-use cairn_admin_api::api::repair::JobKind;
-use cairn_admin_api::api::status::{Capacity, ClusterStatus, DriveCapacity, Fullness};
 
 use super::report::Sources;
-
 
 /// Why a job does not progress.
 const NO_SPACE: &str = "too few drives have free space";
 
 /// How the journal and the operating system describe a lack of space.
-const NO_SPACE_ERRORS: [&str; 5] = ["disk full", "reserve are full", "no storage space", "No space left", "quota exceeded"];
+const NO_SPACE_ERRORS: [&str; 5] =
+    ["disk full", "reserve are full", "no storage space", "No space left", "quota exceeded"];
 
 /// Whether a drive's error means that it ran out of space. `DriveHealth` carries the error only as text, also between nodes.
 pub(super) fn is_out_of_space(error: &str) -> bool {

@@ -13,11 +13,13 @@ const BUCKETS_MAX: usize = 1000;
 /// The repair daemon counts objects only while chunks are unavailable. Otherwise all objects in the ledgers are healthy.
 pub(super) fn objects(rows: &impl RowSource, meter: &Meter, usage: &Usage) -> Result<DegradedObjects, RowError> {
     let redundancy = meter.redundancy();
-    let mut objects = DegradedObjects { since_ms: redundancy.exposed_since.map(WallTime::as_millis), ..DegradedObjects::default() };
+    let mut objects =
+        DegradedObjects { since_ms: redundancy.exposed_since.map(WallTime::as_millis), ..DegradedObjects::default() };
     let Some(counted) = meter.exposure() else {
         if let Some(index) = redundancy.as_of_index.filter(|_| meter.away().is_nothing()) {
             objects.counted_at_index = Some(index.0);
-            objects.total.healthy = ObjectCount { objects: usage.objects, versions: usage.versions, bytes: usage.bytes };
+            objects.total.healthy =
+                ObjectCount { objects: usage.objects, versions: usage.versions, bytes: usage.bytes };
         }
         return Ok(objects);
     };

@@ -1,10 +1,8 @@
 //! Converts the statistics of a local drive's storage engine to their API form.
 
-
+use cairn_admin_api::api::drive::{DriveLoad, EngineStats, Latency, ScrubProgress};
 use cairn_core::latency::Quantiles;
 use cairn_storage_node::{Drive, DriveStats};
-use cairn_admin_api::api::drive::{DriveLoad, EngineStats, Latency, ScrubProgress};
-
 
 pub(in crate::admin) fn stats(drive: &Drive) -> EngineStats {
     let DriveStats { chunks, accounts, load, latencies, scrub, errors: _ } = drive.stats();

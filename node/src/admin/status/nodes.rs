@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use cairn_admin_api::api::node::{Liveness, Node};
+use cairn_admin_api::api::status::{ExcludedDrive, MetadataRedundancy};
 use cairn_cluster::{Members, Profile, Standing};
 use cairn_core::NodeId;
 use cairn_metadata::{MemberStatus, MetadataStatus};
@@ -10,14 +12,11 @@ use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveState, NodeRow};
 use cairn_state_machine::{RowError, RowSource};
-use cairn_admin_api::api::node::{Liveness, Node};
-use cairn_admin_api::api::status::{ExcludedDrive, MetadataRedundancy};
 
 use crate::config::tls;
 use crate::control::voters;
 use crate::drives::names::registered;
 use crate::peers::view::Outlook;
-
 
 /// Combines the registered nodes with Raft membership and gossip.
 pub(in crate::admin) fn read(
@@ -91,7 +90,8 @@ fn metadata(
 ) -> MetadataRedundancy {
     let voters: Vec<&MemberStatus> = members.iter().filter(|member| member.votes).collect();
     let is_local = |node: NodeId| cluster.is_none_or(|cluster| cluster.me.node == node);
-    let alive = voters.iter().filter(|voter| is_local(voter.node) || gossip.standing(voter.node) == Standing::Alive).count();
+    let alive =
+        voters.iter().filter(|voter| is_local(voter.node) || gossip.standing(voter.node) == Standing::Alive).count();
     let majority = voters.len() / 2 + 1;
     let survives_nodes = u8::try_from(alive.saturating_sub(majority)).unwrap_or(u8::MAX);
     let quorum = &log.log.epoch.quorum;
@@ -101,7 +101,10 @@ fn metadata(
     // Each further node must lose as many drives as its log has copies.
     let survives_drives = survives_nodes.saturating_mul(quorum.copies.max(1)).saturating_add(own);
     let excluded = log.log.left.iter().map(|failure| {
-        (failure.drive.to_string(), ExcludedDrive { reason: failure.source.to_string(), out_of_space: failure.is_full() })
+        (
+            failure.drive.to_string(),
+            ExcludedDrive { reason: failure.source.to_string(), out_of_space: failure.is_full() },
+        )
     });
     MetadataRedundancy {
         survives_drives,
@@ -129,7 +132,11 @@ fn node(
 ) -> Node {
     Node {
         id: id.to_string(),
-        liveness: match liveness { Standing::Alive => Liveness::Alive, Standing::Suspect => Liveness::Suspect, Standing::Dead => Liveness::Dead },
+        liveness: match liveness {
+            Standing::Alive => Liveness::Alive,
+            Standing::Suspect => Liveness::Suspect,
+            Standing::Dead => Liveness::Dead,
+        },
         address: profile.map(|profile| profile.address.to_string()).or(row.address),
         s3: profile.and_then(|profile| Some(tls::endpoint(profile.s3?, profile.tls))),
         zone: row.zone,
@@ -140,4 +147,3 @@ fn node(
         drives: 0,
     }
 }
-

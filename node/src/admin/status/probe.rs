@@ -6,16 +6,15 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use cairn_admin_api::api::node::{Liveness, Node};
+use cairn_admin_api::api::status::ClusterStatus;
 use cairn_cluster::greeting::Refusal;
 use cairn_cluster::{CallError, Standing};
 use cairn_core::{DriveId, NodeId};
 use futures::future::join_all;
-use cairn_admin_api::api::node::{Liveness, Node};
-use cairn_admin_api::api::status::ClusterStatus;
 
 use crate::peers::node_info::{self, Introduction, Whom};
 use crate::peers::view::Outlook;
-
 
 /// How long a node has to respond. Short enough for a report within three seconds.
 const TIMEOUT: Duration = Duration::from_millis(1500);

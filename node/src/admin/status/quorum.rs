@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use cairn_admin_api::api::node::{Liveness, Node};
+use cairn_admin_api::api::quorum::{NoQuorumReport, Quorum};
+use cairn_admin_api::api::raft::{RaftRole, RaftStatus};
+use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::{ApiError, ErrorCode};
 use cairn_core::{Clock, Drives};
 use cairn_metadata::MetadataNode;
 use cairn_repair::Meter;
 use cairn_state_machine::RowError;
-use bytes::Bytes;
-use cairn_admin_api::api::raft::{RaftRole, RaftStatus};
-use cairn_admin_api::api::node::{Liveness, Node};
-use cairn_admin_api::api::quorum::{NoQuorumReport, Quorum};
-use cairn_admin_api::api::status::ClusterStatus;
-use cairn_admin_api::{ApiError, ErrorCode};
 
 use super::probe::{ProbeError, Probes};
 use super::report::{self, Sources};
@@ -20,7 +20,6 @@ use super::{StatusService, nodes};
 use crate::admin::raft;
 use crate::drives::local::OwnDrives;
 use crate::peers::view::Outlook;
-
 
 /// How long a read may take before the other voters are probed. With a quorum it takes milliseconds.
 const PROBE_AFTER: Duration = Duration::from_millis(250);
@@ -78,7 +77,7 @@ pub struct LocalState<'a> {
     pub drives: &'a Drives,
     /// Its own drives.
     pub own: &'a OwnDrives,
-    /// Time.
+    /// The clock.
     pub clock: &'a dyn Clock,
     /// Whether it has finished starting.
     pub ready: bool,
@@ -102,7 +101,7 @@ impl LocalState<'_> {
                 let is_down = probes.get(node).is_some_and(Result::is_err);
                 drive.problem = is_down.then(|| format!("node {} is unreachable", node.name()));
                 drive.available_bytes = None;
-drive.out_of_space = false;
+                drive.out_of_space = false;
             }
         }
         let voters = nodes.iter().filter(|node| node.is_voter);
@@ -125,7 +124,7 @@ drive.out_of_space = false;
         advice.extend(remedies(&quorum, down.iter().any(|(_, error)| is_wiped(error))));
         Ok(NoQuorumReport {
             code: ErrorCode::NoQuorum,
-message: format!("no quorum: {}{list}; run `cairn status`", quorum.summary()),
+            message: format!("no quorum: {}{list}; run `cairn status`", quorum.summary()),
             stale: format!(
                 "This report is from the local state of node {name} at log index {} and may be stale.",
                 metadata.applied_index

@@ -219,14 +219,16 @@ fn usage(rows: &impl RowSource) -> Result<Usage, RowError> {
         let usage = bucket::Usage::of(&ledger, &BucketUploadsRow::get(rows, &id)?.unwrap_or_default());
         let is_near = |used: u64, limit: Option<u64>| limit.is_some_and(|limit| used >= limit - limit / 10);
         total.quotas += 1;
-        total.quotas_nearly_full += u64::from(is_near(usage.bytes, quota.bytes) || is_near(usage.objects, quota.object_limit()));
+        total.quotas_nearly_full +=
+            u64::from(is_near(usage.bytes, quota.bytes) || is_near(usage.objects, quota.object_limit()));
     }
     Ok(total)
 }
 
 /// Takes `paused` from the metadata, so that a pause or resume shows before the daemon has noticed it.
 fn job(job: jobs::Job, paused: bool) -> Job {
-    let jobs::Job { kind, chunks_done, bytes_done, chunks_left, bytes_left, bytes_per_second, seconds_left, waits } = job;
+    let jobs::Job { kind, chunks_done, bytes_done, chunks_left, bytes_left, bytes_per_second, seconds_left, waits } =
+        job;
     let kind = match kind {
         jobs::JobKind::Rebuild => JobKind::Rebuild,
         jobs::JobKind::Recode => JobKind::Recode,
@@ -238,7 +240,11 @@ fn job(job: jobs::Job, paused: bool) -> Job {
         jobs::JobKind::Collect => JobKind::Collect,
     };
     let moves_data = kind != JobKind::Collect && chunks_left > 0;
-    let blocked_by = if paused && moves_data { Some(jobs::PAUSED.to_owned()) } else { waits.filter(|reason| reason != jobs::PAUSED) };
+    let blocked_by = if paused && moves_data {
+        Some(jobs::PAUSED.to_owned())
+    } else {
+        waits.filter(|reason| reason != jobs::PAUSED)
+    };
     Job { kind, chunks_done, bytes_done, chunks_left, bytes_left, bytes_per_second, seconds_left, blocked_by }
 }
 
