@@ -1,4 +1,4 @@
-//! `cairn bench`: runs the workload generator and prints its report.
+//! `cairn bench`: runs the load generator and prints its report.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

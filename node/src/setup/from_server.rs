@@ -27,7 +27,7 @@ pub enum ConversionError {
     Start(#[from] StartError),
     #[error(transparent)]
     Dir(#[from] DirError),
-    /// All drives are required; one left dir could later start as the old standalone server.
+    /// All drives are required; one left out could later start as the old standalone server.
     #[error("{} cannot be used ({why}): the conversion needs all of the server's drives", path.display())]
     Unusable { path: PathBuf, why: String },
     #[error("{} already belongs to a cluster node: start it with `cairn node --config FILE`", path.display())]

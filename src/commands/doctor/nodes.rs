@@ -17,7 +17,7 @@ pub fn check(nodes: &[NodeCheck]) -> (Vec<String>, Vec<String>) {
             problems.push(format!("the S3 endpoint of node {name} is unreachable ({problem}): check the firewall"));
         }
     }
-    // Compare with the median, so that one problems clock does not make the others look problems.
+    // Compare with the median, so that one wrong clock does not make the others look wrong.
     let mut ahead: Vec<i64> = nodes.iter().filter_map(|node| node.clock_offset_ms).collect();
     ahead.sort_unstable();
     if let Some(&median) = ahead.get(ahead.len().saturating_sub(1) / 2) {
@@ -102,7 +102,7 @@ mod tests {
         let hour = 3_600_000;
         let (problems, _) = check(&[node(1, 0), node(2, hour), node(3, 5)]);
         assert!(problems.len() == 1 && problems[0].contains("10.0.0.2:7000 is 3599 s ahead"), "{problems:?}");
-        // As measured by the node whose clock is problems.
+        // As measured by the node whose clock is wrong.
         let (problems, _) = check(&[node(1, -hour), node(2, 0), node(3, -hour)]);
         assert!(problems.len() == 1 && problems[0].contains("10.0.0.2:7000 is 3600 s ahead"), "{problems:?}");
     }
