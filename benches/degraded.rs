@@ -1,5 +1,5 @@
-//! What two lost drives of six cost clients of large objects: two real servers that are read from and written to by turns, one of them
-//! without two of its directories. Nothing is rebuilt meanwhile, because there is nowhere to rebuild it. It writes some 14 GiB.
+//! Large-object throughput with two of six drives lost. Alternates between a healthy and a degraded server. No rebuild
+//! runs, because there is no spare drive. Writes about 14 GiB.
 //!
 //! ```text
 //! cargo bench -p cairn --bench degraded
@@ -30,13 +30,13 @@ const MIB: f64 = 1024.0 * 1024.0;
 
 const CLIENTS: usize = 8;
 
-/// As many drives are lost as 4+2 survives.
+/// The most that 4+2 tolerates.
 const LOST: usize = 2;
 
-/// How often each server has its turn.
+/// Measurements per server.
 const TURNS: usize = 5;
 
-/// How long objects are read before that is measured, and while it is.
+/// The duration of the warm-up, and of the measurement.
 const ROUND: Duration = Duration::from_secs(2);
 
 const PUT: &str = "put --size 16MiB --concurrency 8 --objects 40 --duration 1h --keep";
@@ -48,10 +48,10 @@ fn main() {
         let turns: [[f64; 2]; TURNS] = std::array::from_fn(|_| servers.each_ref().map(|(server, _)| speed(server)));
         let [well, degraded] = [0, 1].map(|which| spread(turns.map(|turn| turn[which]), 0));
         let share = spread(turns.map(|[well, degraded]| degraded / well * 100.0), 0);
-        println!("{what}: {well} MiB/s while all is well, {degraded} without them: {share} % (aim {aim} %)");
+        println!("{what}: {well} MiB/s healthy, {degraded} degraded: {share} % (target {aim} %)");
     };
     println!("16 MiB, {CLIENTS} clients, six directories, {LOST} of them lost, {TURNS} turns");
-    // What the kernel remembers of the drives is another thing for each of them, until all was read.
+    // Warm the page cache equally for both servers.
     for (server, _) in &servers {
         runtime.block_on(reads(server));
     }
@@ -60,19 +60,19 @@ fn main() {
     println!("2+2 writes each byte twice, 4+2 one and a half times: where the disk is the limit, PUT keeps 75 %");
 }
 
-/// A server that has lost so many drives since objects were put.
+/// Writes objects, then restarts the server without `lost` drives.
 fn without(lost: usize) -> (Server, TempDir) {
     let (home, launch) = on_six_drives(CAIRN, &std::env::temp_dir());
     let server = launch.start();
     server.bench(&format!("{PUT} --bucket kept"));
     server.stop();
     for drive in launch.drives.iter().flatten().take(lost) {
-        fs::remove_dir_all(drive).expect("the drive goes");
+        fs::remove_dir_all(drive).expect("the drive is removed");
     }
     (launch.start(), home)
 }
 
-/// Reads what was written while all was well. `cairn bench get` would read what it has just put on the drives that are left.
+/// Reads the objects written before the loss. `cairn bench get` would write new ones to the remaining drives.
 async fn reads(server: &Server) -> f64 {
     let endpoint = Endpoint::parse(server.endpoint()).expect("an address");
     let root = server.credentials();
@@ -85,12 +85,12 @@ async fn reads(server: &Server) -> f64 {
         .await
         .expect("a listing");
     let paths: Vec<String> = xml::texts(&listed, "Key").map(|key| format!("/kept/{key}")).collect();
-    // The first round makes the connections, and is not counted.
+    // The first round opens the connections and is not counted.
     read_on(&mut clients, &paths).await;
     read_on(&mut clients, &paths).await
 }
 
-/// Reads objects for a round, each client from another one on; how many MiB a second.
+/// Reads for one round, with each client starting at a different object. Returns MiB/s.
 async fn read_on(clients: &mut [S3Client], paths: &[String]) -> f64 {
     let start = Instant::now();
     let readers = clients.iter_mut().enumerate().map(|(number, client)| async move {
@@ -107,9 +107,9 @@ async fn read_on(clients: &mut [S3Client], paths: &[String]) -> f64 {
 
 async fn read(client: &mut S3Client, path: &str) -> usize {
     let (mut body, mut bytes) =
-        (client.send(S3Request::new(Method::GET, path, "")).await.expect("it is there").into_body(), 0);
+        (client.send(S3Request::new(Method::GET, path, "")).await.expect("the object exists").into_body(), 0);
     while let Some(frame) = body.frame().await {
-        bytes += frame.expect("it comes whole").data_ref().map_or(0, |data| data.len());
+        bytes += frame.expect("the body is complete").data_ref().map_or(0, |data| data.len());
     }
     bytes
 }

@@ -1,5 +1,5 @@
-//! How long a client waits for a page of 1,000 of 20,000 keys, and for their 500 prefixes: a real server, one request at a time, until the
-//! last byte has come.
+//! Listing latency on a real server with 20,000 keys: a page of 1,000 keys, and 500 common prefixes. Requests are
+//! sequential and timed to the last byte.
 //!
 //! ```text
 //! cargo bench -p cairn --bench listing
@@ -30,12 +30,12 @@ async fn main() {
     };
     stream::iter(0..KEYS).for_each_concurrent(64, put).await;
     let page = waits(s3, ("<Key>", 1000), |turn| format!("list-type=2&start-after={:03}", turn % 20 * 25)).await;
-    println!("a page of 1,000 of {KEYS} keys: {page} ms (aim 3)");
+    println!("a page of 1,000 of {KEYS} keys: {page} ms (target 3)");
     let folded = waits(s3, ("<CommonPrefixes>", PREFIXES), |_| "delimiter=%2F&list-type=2".to_owned()).await;
-    println!("{PREFIXES} prefixes: {folded} ms (aim 2.5)");
+    println!("{PREFIXES} prefixes: {folded} ms (target 2.5)");
 }
 
-/// In milliseconds, for answers that have an element so many times.
+/// Latency in milliseconds. Each response must contain `element` exactly `count` times.
 async fn waits(s3: &S3, (element, count): (&str, usize), query: impl Fn(usize) -> String) -> String {
     let mut waits = Vec::new();
     for turn in 0..REQUESTS {

@@ -1,5 +1,5 @@
-//! Objects end to end in one process: signature, coding, six journals, the log, rows and back, without a socket. What a
-//! change costs or gains here is what a client sees, less the network.
+//! End-to-end PUT and GET in one process, without a socket: signing, erasure coding, six journals, the log and the
+//! rows.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ async fn start(dir: &Path) -> Assembly {
         GatewayConfig::default(),
     )
     .await
-    .expect("a sound disk")
+    .expect("the server starts")
 }
 
 async fn send(assembly: &Assembly, clock: &dyn Clock, method: &str, path: &str, body: Bytes) -> usize {
@@ -62,7 +62,7 @@ async fn send(assembly: &Assembly, clock: &dyn Clock, method: &str, path: &str, 
     let request = request.body(Full::new(body)).expect("a well-formed request");
     let answer = assembly.gateway().handle(request).await;
     assert!(answer.status().is_success(), "{method} {path}: {}", answer.status());
-    answer.into_body().collect().await.expect("a whole answer").to_bytes().len()
+    answer.into_body().collect().await.expect("a complete response").to_bytes().len()
 }
 
 fn objects(criterion: &mut Criterion) {

@@ -1,5 +1,5 @@
-//! What is left on the drives of many tiny objects that came one by one, once packing rests: a real server on six directories and one
-//! client that waits for each answer. 100,000 objects of 1 KiB; with `CAIRN_LONG=1` a million.
+//! Space efficiency after packing. One client sequentially writes 100,000 objects of 1 KiB, or a million with
+//! `CAIRN_LONG=1`, to a server with six drives.
 //!
 //! ```text
 //! cargo bench -p cairn --bench packing
@@ -15,10 +15,10 @@ use serde_json::Value;
 
 const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");
 
-/// As many bytes of these objects are packed.
+/// The bytes of these objects that fill one stripe.
 const STRIPE_BYTES: u64 = STRIPE_EXTENTS_MAX as u64 * KIB;
 
-/// How long packing may go on behind the last object.
+/// Time allowed for packing after the last write.
 const PATIENCE: Duration = Duration::from_secs(600);
 
 fn main() {
@@ -29,28 +29,28 @@ fn main() {
     let load = format!("put --size 1KiB --concurrency 1 --objects {objects} --duration 24h --bucket tiny --keep");
     let report = server.bench(&load);
     println!("{objects} objects of 1 KiB by one client, {:.0}/s", number(&report["objects_per_second"]));
-    println!("packed {:.1} s behind the last one", at_rest(&server).as_secs_f64());
+    println!("packing finished {:.1} s after the last write", at_rest(&server).as_secs_f64());
 
     let audit = asked(&server, &["audit", "--json"]);
     let packed = number(&audit["extents"]) - number(&audit["extents_in_metadata"]);
     let stripes = number(&audit["stripes"]);
     println!("{stripes} stripes with {:.1} objects each; a full one has {STRIPE_EXTENTS_MAX}", packed / stripes);
     println!(
-        "{:.4} chunks an object; {} objects wait in the metadata",
+        "{:.4} chunks per object; {} objects remain inline",
         chunks(&audit) / packed,
         audit["extents_in_metadata"]
     );
     let status = asked(&server, &["status", "--json"]);
     let on_drives = |what: &str| sum(&status["drives"], |drive| &drive["engine"][what]);
     let (taken, live) = (on_drives("live_bytes") + on_drives("dead_bytes"), packed * KIB as f64);
-    println!("{:.3} bytes on disk for a byte that lives; 1.5 are data and parity", taken / live);
+    println!("{:.3} bytes on disk per live byte; 1.5 are data and parity", taken / live);
 }
 
-/// Waits until less stands in the metadata than fills a stripe; how long that took.
+/// Waits until less than a stripe remains inline. Returns the elapsed time.
 fn at_rest(server: &Server) -> Duration {
     let began = Instant::now();
     while number(&asked(server, &["status", "--json"])["stored"]["bytes_in_metadata"]) >= STRIPE_BYTES as f64 {
-        assert!(began.elapsed() < PATIENCE, "packing does not come to rest");
+        assert!(began.elapsed() < PATIENCE, "packing did not finish");
         std::thread::sleep(Duration::from_millis(100));
     }
     began.elapsed()
@@ -65,10 +65,10 @@ fn sum(list: &Value, of: impl Fn(&Value) -> &Value) -> f64 {
 }
 
 fn number(value: &Value) -> f64 {
-    value.as_f64().unwrap_or_else(|| panic!("{value} is no number"))
+    value.as_f64().unwrap_or_else(|| panic!("{value} is not a number"))
 }
 
-/// Asks with a command that answers in JSON, whatever it says of the data.
+/// Runs a command and parses its JSON output, ignoring the exit code.
 fn asked(server: &Server, args: &[&str]) -> Value {
     let (text, _) = server.ask(args);
     serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"))

@@ -1,11 +1,12 @@
-//! What a GiB of large objects costs a server in processor time, beside the sum of what cannot be left out, each part alone in the same
-//! run: MD5, checksums of blocks, parity, taking bytes from a socket, and writing. All of it in memory, so that no disk is waited for.
+//! Server CPU time per GiB of large PUTs, compared with the sum of the unavoidable work measured separately: MD5, block
+//! checksums, parity, socket reads and file writes.
 //!
 //! ```text
 //! cargo bench -p cairn --bench parts
 //! CAIRN_BENCH_DIR=/mnt/tmpfs cargo bench ...
 //! ```
-//! It takes some 4 GiB of memory. Without a `/dev/shm` it is a disk that is written to, and then the figures are of other things, too.
+//!
+//! Runs in `/dev/shm` and needs about 4 GiB of memory. Without `/dev/shm`, the results include disk overhead.
 
 use std::hint::black_box;
 use std::io::{Read, Write};
@@ -26,33 +27,31 @@ use cairn_objects::checksum::lane_scheduler::LaneScheduler;
 use futures::future::join_all;
 use tokio_util::sync::CancellationToken;
 
-// As the server has it: with the system's allocator large buffers are returned and faulted in again each time.
+// The server's allocator. The system allocator would unmap large buffers and fault them in again.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");
 
-/// As many clients write at once, each objects of its own.
 const CLIENTS: usize = 8;
 
-/// A GiB.
+/// One GiB in total.
 const OBJECTS: usize = 64;
 const OBJECT_BYTES: usize = 16 << 20;
 
-/// Where objects are cut into four, as on six drives.
+/// Four data chunks, as on six drives.
 const CHUNK_BYTES: usize = OBJECT_BYTES / 4;
 
-/// How often the server and the parts have their turn.
 const TURNS: usize = 7;
 
-/// The server may take so many times as long as its parts.
+/// The target ratio of server CPU time to the sum of the parts.
 const AIM: f64 = 1.3;
 
-/// Where all threads of this process are counted, and where only the one that asks.
+/// CPU accounting for the whole process, and for the calling thread.
 const PROCESS: &str = "/proc/self/stat";
 const THREAD: &str = "/proc/thread-self/stat";
 
-/// An object's chunks, each in one piece.
+/// An object's chunks, each in one buffer.
 type Chunks = Vec<Vec<Bytes>>;
 
 fn main() {
@@ -76,7 +75,7 @@ fn main() {
                 "parity",
                 part(PROCESS, || each().for_each(|at| drop(black_box(encode(geometry, CHUNK_BYTES, &data[at]))))),
             ),
-            ("taking bytes from a socket", part(THREAD, || receive(&objects))),
+            ("socket reads", part(THREAD, || receive(&objects))),
         ];
         (whole, parts.iter().map(|(_, seconds)| seconds).sum::<f64>(), parts)
     };
@@ -86,24 +85,24 @@ fn main() {
     }
     println!("the parts together: {} s a GiB", spread(turns.map(|(_, sum, _)| sum), 2));
     println!("PUT of 16 MiB, {CLIENTS} clients: {} s a GiB", spread(turns.map(|(whole, ..)| whole), 2));
-    println!("{} times the parts (aim {AIM})", spread(turns.map(|(whole, sum, _)| whole / sum), 2));
+    println!("{} times the parts (target {AIM})", spread(turns.map(|(whole, sum, _)| whole / sum), 2));
 }
 
-/// Uses more memory than is about to be written to, and gives it back. A virtual machine gets a page from its host when that is first
-/// touched, which takes longer than all the parts: whoever came first would pay for both.
+/// Touches and frees more memory than the measurement needs. In a virtual machine, the first touch of a page costs more
+/// than the work being measured.
 fn use_memory(dir: &Path) {
     let (mut file, piece) = (tempfile::tempfile_in(dir).expect("a file"), vec![1; OBJECT_BYTES]);
-    (0..3 * OBJECTS).for_each(|_| file.write_all(&piece).expect("there is room"));
+    (0..3 * OBJECTS).for_each(|_| file.write_all(&piece).expect("enough free space"));
 }
 
-/// What a server takes for a GiB, in seconds of processor time.
+/// Server CPU seconds per GiB.
 fn served(parent: &Path) -> f64 {
     let (_home, launch) = on_six_drives(CAIRN, parent);
     let server = launch.start();
     let put = |objects| {
         server.bench(&format!("put --size 16MiB --concurrency {CLIENTS} --objects {objects} --duration 1h --keep"));
     };
-    // The first ones find caches and pools empty.
+    // Warm up caches and pools.
     put(CLIENTS);
     use_memory(parent);
     let before = server.cpu_seconds();
@@ -111,7 +110,7 @@ fn served(parent: &Path) -> f64 {
     server.cpu_seconds() - before
 }
 
-/// What a part takes for a GiB.
+/// CPU seconds per GiB for one part.
 fn part(stat: &str, work: impl FnOnce()) -> f64 {
     let before = cpu_seconds(stat);
     work();
@@ -122,7 +121,7 @@ fn cut(object: &Bytes) -> Chunks {
     (0..OBJECT_BYTES).step_by(CHUNK_BYTES).map(|at| vec![object.slice(at..at + CHUNK_BYTES)]).collect()
 }
 
-/// As the gateway does it: whoever comes at the same time is hashed in step.
+/// Multi-buffer MD5 of concurrent streams, as in the gateway.
 fn md5(objects: &[Bytes]) {
     let runtime = tokio::runtime::Builder::new_multi_thread().build().expect("threads");
     let together = LaneScheduler::new(CodingPool::per_core());
@@ -137,7 +136,7 @@ fn md5(objects: &[Bytes]) {
         })
     });
     let streams: Vec<_> = streams.collect();
-    runtime.block_on(join_all(streams)).into_iter().for_each(|ended| ended.expect("it is hashed"));
+    runtime.block_on(join_all(streams)).into_iter().for_each(|ended| ended.expect("hashing succeeds"));
 }
 
 fn checksums(geometry: Geometry, chunks: &[Vec<Bytes>]) {
@@ -148,21 +147,21 @@ fn checksums(geometry: Geometry, chunks: &[Vec<Bytes>]) {
     }
 }
 
-/// Takes everything from a connection; who sends is another thread, and not counted.
+/// Reads everything from a connection. The sending thread is not counted.
 fn receive(objects: &[Bytes]) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let address = listener.local_addr().expect("its number");
+    let address = listener.local_addr().expect("a local address");
     std::thread::scope(|scope| {
         scope.spawn(move || {
-            let mut stream = TcpStream::connect(address).expect("it listens");
+            let mut stream = TcpStream::connect(address).expect("connect succeeds");
             for number in 0..OBJECTS {
-                stream.write_all(&objects[number % CLIENTS]).expect("it is taken");
+                stream.write_all(&objects[number % CLIENTS]).expect("write succeeds");
             }
         });
-        let (mut stream, _) = listener.accept().expect("somebody connects");
+        let (mut stream, _) = listener.accept().expect("accept succeeds");
         let (mut buffer, mut received) = (vec![0; 256 << 10], 0);
         loop {
-            match stream.read(&mut buffer).expect("it comes") {
+            match stream.read(&mut buffer).expect("read succeeds") {
                 0 => break,
                 read => received += read,
             }
@@ -171,15 +170,15 @@ fn receive(objects: &[Bytes]) {
     });
 }
 
-/// Writes chunks one behind the other to a file for each drive, as journals do, and syncs each.
+/// Appends chunks to one file per drive and syncs each, as the journals do.
 fn write(dir: &Path, coded: &[Chunks]) {
     for (drive, _) in coded[0].iter().enumerate() {
         let file = RealFiles.create(&dir.join(drive.to_string())).expect("a file");
-        file.allocate((OBJECTS * CHUNK_BYTES) as u64).expect("there is room");
+        file.allocate((OBJECTS * CHUNK_BYTES) as u64).expect("enough free space");
         for number in 0..OBJECTS {
             let chunk = &coded[number % CLIENTS][drive];
-            file.write_all_vectored_at_device(chunk, (number * CHUNK_BYTES) as u64).expect("it is written");
-            file.sync_data().expect("it is synced");
+            file.write_all_vectored_at_device(chunk, (number * CHUNK_BYTES) as u64).expect("write succeeds");
+            file.sync_data().expect("sync succeeds");
         }
     }
 }

@@ -1,13 +1,14 @@
-//! How fast a lost disk is rebuilt, what that costs, and what clients notice of it: a real server on seven directories, beside a plain
-//! copy of the same bytes on the same disk in the same run.
+//! Rebuild speed, CPU cost and effect on client latency, on a server with seven drives. A plain file copy on the same
+//! disk is the baseline.
 //!
 //! ```text
 //! cargo bench -p cairn --bench rebuild
 //! CAIRN_BENCH_DIR=/mnt/disk CAIRN_BENCH_MIB=4096 cargo bench ...
-//! CAIRN_BENCH_DISKS=/mnt/1,/mnt/2,... cargo bench ...                 ten disks, of which three take the place of others
+//! CAIRN_BENCH_DISKS=/mnt/1,/mnt/2,... cargo bench ...    # ten disks, three of them spares
 //! ```
-//! What is rebuilt is read from four disks, written to one and read back from it. Where all are directories of one device, that one moves six
-//! bytes for each, and a copy two.
+//!
+//! A rebuild reads from four disks, writes to one and reads that back. On a single device it therefore transfers six
+//! bytes per rebuilt byte, where a copy transfers two.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -23,16 +24,15 @@ const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");
 
 const MIB: f64 = 1024.0 * 1024.0;
 
-/// What objects take, if nothing else is said.
+/// The default amount of object data.
 const STORED_MIB: u64 = 3072;
 
-/// Seven that hold the data, and three for those that are lost.
+/// Seven data disks and three spares.
 const DISKS: usize = 10;
 
-/// How many read stored objects at once.
 const READERS: usize = 4;
 
-/// How long clients are measured at a time.
+/// The duration of each client measurement.
 const ROUND: &str = "10s";
 
 fn main() {
@@ -47,11 +47,11 @@ fn main() {
     println!("{stored} MiB in objects of 16 MiB on seven disks, 4+2");
 
     copy(&disks[0].join("chunks"), &fresh[0].with_file_name("copied"));
-    reads(&server, "while all is well");
+    reads(&server, "while healthy");
     lose(&server, &disks[2]);
     reads(&server, "while a disk is missing");
     let rebuilt = replace(&server, &disks[2], &fresh[0]);
-    println!("rebuilt, nobody else there: {}", rebuilt.wait(&server));
+    println!("rebuilt without load: {}", rebuilt.wait(&server));
     clients(&server, "before");
     lose(&server, &disks[3]);
     let rebuilding = replace(&server, &disks[3], &fresh[1]);
@@ -62,7 +62,7 @@ fn main() {
     beside(&server, rebuilding, || reads(&server, "while a third disk is rebuilt"));
 }
 
-/// Where the drives are to be: on disks that were named, or beside one another.
+/// The drive paths: on `CAIRN_BENCH_DISKS`, or else below `home`.
 fn disks(home: &Path) -> Vec<PathBuf> {
     let named = std::env::var("CAIRN_BENCH_DISKS").ok();
     let mounts: Vec<&Path> = match &named {
@@ -73,16 +73,16 @@ fn disks(home: &Path) -> Vec<PathBuf> {
     (1..=DISKS).zip(mounts).map(|(number, mount)| mount.join(format!("disk-{number}"))).collect()
 }
 
-/// Has clients at work while a disk is rebuilt. The processor's time is that of both.
+/// Runs clients during a rebuild. The reported CPU time includes both.
 fn beside(server: &Server, rebuilding: Rebuild, clients: impl FnOnce()) {
     std::thread::scope(|scope| {
         let rebuilt = scope.spawn(|| rebuilding.wait(server));
         clients();
-        println!("rebuilt, beside clients: {}", rebuilt.join().expect("it was waited for"));
+        println!("rebuilt under load: {}", rebuilt.join().expect("the rebuild finishes"));
     });
 }
 
-/// What readers of the stored objects wait: for some bytes of one, and for a whole one.
+/// Measures the latency of range reads and whole-object reads.
 fn reads(server: &Server, when: &str) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
@@ -93,7 +93,7 @@ fn reads(server: &Server, when: &str) {
             page.split("<Key>").skip(1).map(|rest| rest.split("</Key>").next().expect("an end")).collect();
         for (what, bytes, times) in [("64 KiB", 64 << 10, 2000), ("16 MiB", 16 << 20, 100)] {
             let read = async |number: usize| {
-                // Another place each time, so that every chunk has its turn.
+                // Vary the offset so that every chunk is read.
                 let from = (number * 1_300_021) % ((16 << 20) - bytes + 1);
                 let range = format!("bytes={from}-{}", from + bytes - 1);
                 let began = Instant::now();
@@ -110,7 +110,7 @@ fn reads(server: &Server, when: &str) {
     });
 }
 
-/// What clients of small objects wait.
+/// Measures the latency of small-object operations.
 fn clients(server: &Server, when: &str) {
     let report = server.bench(&format!("mixed --size 4KiB --concurrency 8 --duration {ROUND}"));
     let of = |operation: &str| {
@@ -121,7 +121,7 @@ fn clients(server: &Server, when: &str) {
     println!("clients {when}: {rate:.0} operations/s, {}, {}", of("get"), of("put"));
 }
 
-/// Copies what one drive holds, as a person would, and syncs it.
+/// Copies and syncs one drive's files, as a baseline.
 fn copy(from: &Path, to: &Path) {
     fs::create_dir(to).expect("a directory beside the disks");
     let (began, mut bytes, mut buffer) = (Instant::now(), 0u64, vec![0; 1 << 20]);
@@ -133,14 +133,14 @@ fn copy(from: &Path, to: &Path) {
         let mut source = File::open(entry.path()).expect("a segment");
         let mut target = File::create(to.join(entry.file_name())).expect("its copy");
         loop {
-            let read = source.read(&mut buffer).expect("it is read");
+            let read = source.read(&mut buffer).expect("read succeeds");
             if read == 0 {
                 break;
             }
-            target.write_all(&buffer[..read]).expect("it is written");
+            target.write_all(&buffer[..read]).expect("write succeeds");
             bytes += read as u64;
         }
-        target.sync_all().expect("it is synced");
+        target.sync_all().expect("sync succeeds");
     }
     let seconds = began.elapsed().as_secs_f64();
     println!(
@@ -148,10 +148,9 @@ fn copy(from: &Path, to: &Path) {
         bytes as f64 / MIB / 1024.0 / seconds * 60.0,
         bytes as f64 / MIB
     );
-    fs::remove_dir_all(to).expect("the copy goes");
+    fs::remove_dir_all(to).expect("the copy is removed");
 }
 
-/// A rebuild under way.
 struct Rebuild {
     began: Instant,
     bytes: u64,
@@ -162,15 +161,15 @@ fn name(disk: &Path) -> &str {
     disk.file_name().and_then(|name| name.to_str()).expect("a name")
 }
 
-/// Takes a disk away, and waits until the server has noticed.
+/// Removes a disk and waits until the server detects that.
 fn lose(server: &Server, disk: &Path) {
-    fs::remove_dir_all(disk).expect("the disk goes");
+    fs::remove_dir_all(disk).expect("the disk is removed");
     while !server.ask(&["status"]).0.contains(&format!("{}: does not accept writes", name(disk))) {
         std::thread::sleep(Duration::from_millis(100));
     }
 }
 
-/// Gives the place of a disk that is gone to a fresh one.
+/// Replaces a lost disk with a new one.
 fn replace(server: &Server, disk: &Path, fresh: &Path) -> Rebuild {
     let bytes = rebuilt_bytes(&status(server));
     fs::create_dir(fresh).expect("a fresh disk");
@@ -181,7 +180,7 @@ fn replace(server: &Server, disk: &Path, fresh: &Path) -> Rebuild {
 }
 
 impl Rebuild {
-    /// Waits until the data is whole; how fast that was.
+    /// Waits for full redundancy and formats the rebuild rate.
     fn wait(self, server: &Server) -> String {
         server.wait_until_redundant(Duration::from_secs(1800));
         let (seconds, cpu) = (self.began.elapsed().as_secs_f64(), server.cpu_seconds() - self.cpu);

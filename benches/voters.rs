@@ -1,5 +1,5 @@
-//! Commits with three voters, over real connections on loopback and real files: one process, each voter with a log of two
-//! copies, as three voters and two parity chunks have.
+//! Commit throughput and latency with three voters in one process, over loopback TCP and real files. Each voter keeps
+//! two copies of its log.
 //!
 //! ```text
 //! cargo bench -p cairn --bench voters
@@ -7,7 +7,7 @@
 //! ```
 
 #[path = "../metadata/benches/node/mod.rs"]
-#[expect(dead_code, reason = "one voter is started by other benches")]
+#[expect(dead_code, reason = "other benchmarks use the single-voter helpers")]
 mod node;
 
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ use cairn_state_machine::operation::{NewDrive, NewExtent, NewPlace};
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::{Operation, Outcome};
 
-/// What one of three may lose while two parity chunks are what the data has.
+/// Log copies per voter, as configured for three voters and two parity chunks.
 const COPIES: usize = 2;
 
 const VOTERS: u64 = 3;
@@ -45,7 +45,6 @@ fn main() {
     runtime.block_on(measure(dir.path()));
 }
 
-/// One voter and its end of the connections.
 struct Voter {
     node: MetadataNode,
     calls: Arc<RaftCalls>,
@@ -69,7 +68,7 @@ async fn measure(dir: &Path) {
     }
 }
 
-/// Three voters, the first of which leads, and a client on each.
+/// Forms a three-voter cluster with a client on each node. The first voter is the leader.
 async fn form(dir: &Path) -> (Vec<Voter>, Vec<Client>) {
     let (mut pools, mut ends) = (Vec::new(), Vec::new());
     let key = ConnectionKey::derive(&[7; 32], ClusterId(1));
@@ -97,7 +96,7 @@ async fn form(dir: &Path) -> (Vec<Voter>, Vec<Client>) {
             Some(client) => {
                 let drives = vec![NewDrive { id: DriveId(100 + number), weight: 1, label: String::new() }];
                 let register = Operation::RegisterNode { node: NodeId(number), zone: String::new(), drives };
-                client.propose(vec![register]).await.expect("an answer");
+                client.propose(vec![register]).await.expect("a response");
                 client.admit(NodeId(number)).await.expect("a member")
             }
         };
@@ -141,11 +140,11 @@ async fn start(dir: &Path, number: u64, member: u64, peers: Arc<RaftPeers>) -> M
 }
 
 async fn put(client: &Client, bucket: BucketId, key: &str) {
-    // Kept until the answer: a write that nobody holds any more may not be committed.
+    // Hold the ticket until the response arrives. A write whose ticket was dropped cannot be committed.
     let ticket = client.begin_write();
     let id = ExtentId { write: ticket.id(), ordinal: 0 };
     let extent = NewExtent { id, length: 64, place: NewPlace::Here(vec![7; 64].into()) };
-    let outcomes = client.propose(vec![node::put(bucket, key, extent, client.session())]).await.expect("an answer");
+    let outcomes = client.propose(vec![node::put(bucket, key, extent, client.session())]).await.expect("a response");
     assert!(matches!(outcomes[..], [Outcome::Put { .. }]), "{outcomes:?}");
 }
 

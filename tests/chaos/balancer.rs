@@ -1,4 +1,4 @@
-//! A server is told to end behind a balancer, which sends it requests by what `/health/ready` says. No client sees it.
+//! Graceful shutdown behind a load balancer that polls `/health/ready`. No client request may fail.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -14,21 +14,21 @@ use tokio::task::JoinSet;
 use crate::CAIRN;
 use crate::workload::BUCKET;
 
-/// How often the balancer asks, and how often it hears no until it takes the server out.
+/// The health check interval, and the number of consecutive failures that removes the server.
 const POLL_EVERY: Duration = Duration::from_millis(200);
 const NOES: u32 = 3;
 
-/// How long balancers are given here. Nobody waits for the end of it: a second signal is.
+/// The configured shutdown delay. The test cuts it short with a second signal.
 const BALANCER_SECONDS: u64 = 120;
 
-/// What the balancer has decided, and how much was done until then.
+/// Whether the server was removed, and how many requests completed.
 #[derive(Debug, Default)]
 struct Balancer {
     out: AtomicBool,
     done: AtomicU32,
 }
 
-/// Sends one request after the other until the balancer has taken the server out.
+/// Sends requests until the balancer removes the server.
 async fn client(s3: S3, number: u8, balancer: Arc<Balancer>) {
     let (key, body) = (number.to_string(), Bytes::from(vec![number; 3000]));
     while !balancer.out.load(Ordering::Relaxed) {
@@ -38,7 +38,7 @@ async fn client(s3: S3, number: u8, balancer: Arc<Balancer>) {
     }
 }
 
-/// Asks until it has heard no often enough; the last answer.
+/// Polls until the failure threshold is reached. Returns the last response.
 async fn poll(url: String, balancer: Arc<Balancer>) -> Answer {
     let mut noes = 0;
     loop {
@@ -53,12 +53,12 @@ async fn poll(url: String, balancer: Arc<Balancer>) -> Answer {
 }
 
 fn tell_to_end(server: &Server) {
-    let pid = i32::try_from(server.pid()).ok().and_then(Pid::from_raw).expect("a process has a number");
-    kill_process(pid, Signal::TERM).expect("a child that was not waited for keeps its number");
+    let pid = i32::try_from(server.pid()).ok().and_then(Pid::from_raw).expect("a valid pid");
+    kill_process(pid, Signal::TERM).expect("an unreaped child keeps its pid");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_behind_a_balancer_ends_and_no_client_sees_it() {
+async fn shutdown_behind_load_balancer_fails_no_request() {
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join("server.toml");
     std::fs::write(&file, format!("shutdown_delay_seconds = {BALANCER_SECONDS}\n")).unwrap();
@@ -73,15 +73,15 @@ async fn a_server_behind_a_balancer_ends_and_no_client_sees_it() {
         clients.spawn(client(server.s3(), number, balancer.clone()));
     }
     while balancer.done.load(Ordering::Relaxed) < 20 {
-        assert!(clients.try_join_next().is_none(), "a client has given up");
+        assert!(clients.try_join_next().is_none(), "a client failed");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     tell_to_end(&server);
     let told = polling.await.unwrap();
-    assert_eq!(told.status(), Some(503), "it goes on answering: {told:?}");
+    assert_eq!(told.status(), Some(503), "the server must keep responding: {told:?}");
     clients.join_all().await;
 
-    // Who does not want to wait for balancers says it once more.
+    // A second SIGTERM skips the shutdown delay.
     tell_to_end(&server);
     let patience = Duration::from_secs(BALANCER_SECONDS / 2);
     let status = tokio::task::spawn_blocking(move || server.wait_for_end(patience)).await.unwrap();

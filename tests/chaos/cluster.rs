@@ -1,4 +1,4 @@
-//! A cluster of real node processes: any two are killed, and nobody who was told "done" was told wrong.
+//! Node failures in a cluster of real processes. No acknowledged write may be lost.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,16 +14,15 @@ use rustix::process::Signal;
 use crate::workload::{BUCKET, Memory};
 use crate::{CAIRN, long};
 
-/// How many nodes.
 const NODES: usize = 6;
 
-/// How long writes may stand still after nodes were lost: suspicion and an election.
+/// The longest allowed write stall after a node failure: failure detection plus an election.
 const STANDSTILL: Duration = Duration::from_secs(10);
 
-/// How long the data may take to be fully redundant after nodes were lost, or came back.
+/// Time allowed to restore full redundancy.
 const HEALING: Duration = Duration::from_secs(120);
 
-/// Two nodes, the leader of the log one of them.
+/// Picks the leader and one other node. Returns them and the remaining nodes.
 fn pair(cluster: &Cluster, generator: &mut StdRng) -> (Vec<Node>, Vec<Node>) {
     let leader = cluster.leader();
     let others: Vec<Node> = cluster.nodes().into_iter().filter(|node| *node != leader).collect();
@@ -32,19 +31,19 @@ fn pair(cluster: &Cluster, generator: &mut StdRng) -> (Vec<Node>, Vec<Node>) {
     (vec![leader, other], left)
 }
 
-/// Writes through each of these until one write is acknowledged; the longest that one took.
+/// Retries a write through each gateway until it succeeds. Returns the total time.
 async fn writes_go_on(through: &[S3]) -> Duration {
     let began = Instant::now();
     for (number, s3) in through.iter().enumerate() {
         while !s3.put(BUCKET, &format!("again/{number}"), Bytes::from_static(b"on")).await.happened() {
-            assert!(began.elapsed() < STANDSTILL * 6, "nothing can be written through node {number} of those left");
+            assert!(began.elapsed() < STANDSTILL * 6, "writes through surviving node {number} keep failing");
         }
     }
     began.elapsed()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_two_nodes_may_be_killed_while_clients_write() {
+async fn cluster_survives_two_killed_nodes_under_load() {
     let rounds = if long() { 10 } else { 1 };
     let home = tempfile::tempdir().unwrap();
     let mut generator = Seed::take("two nodes").generator();
@@ -64,8 +63,8 @@ async fn any_two_nodes_may_be_killed_while_clients_write() {
             writes_go_on(&clients).await
         };
         let (acknowledged, standstill) = tokio::join!(writes, killing);
-        println!("killed {killed:?}: writes stood still for {standstill:?}, {acknowledged} were acknowledged");
-        assert!(standstill < STANDSTILL, "writes stood still for {standstill:?}");
+        println!("killed {killed:?}: writes stalled for {standstill:?}, {acknowledged} were acknowledged");
+        assert!(standstill < STANDSTILL, "writes stalled for {standstill:?}");
         memory.verify(through.choose(&mut generator).unwrap()).await;
         let took = cluster.wait_until("fully redundant", HEALING, |status| status["fully_redundant"] == true);
         println!("fully redundant without them after {took:?}: {}", cluster.status()["data"]);
@@ -75,7 +74,7 @@ async fn any_two_nodes_may_be_killed_while_clients_write() {
         for node in &killed {
             cluster.restart(node);
         }
-        let took = cluster.wait_until("back to what was promised", HEALING, |status| {
+        let took = cluster.wait_until("the original geometry is restored", HEALING, |status| {
             status["fully_redundant"] == true
                 && status["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["liveness"] == "alive"))
                 && status["drives"]
@@ -83,7 +82,7 @@ async fn any_two_nodes_may_be_killed_while_clients_write() {
                     .is_some_and(|drives| drives.iter().all(|drive| drive["state"] == "active"))
                 && status["data"]["stripes_narrow"] == 0
         });
-        println!("as it was after {took:?}");
+        println!("fully restored after {took:?}");
         for node in cluster.nodes() {
             memory.verify(&cluster.s3(&node)).await;
         }
@@ -93,7 +92,7 @@ async fn any_two_nodes_may_be_killed_while_clients_write() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn paused_nodes_hold_nobody_up_and_no_majority_is_said_in_time() {
+async fn paused_minority_is_tolerated_and_lost_quorum_fails_fast() {
     let home = tempfile::tempdir().unwrap();
     let mut generator = Seed::take("paused nodes").generator();
     let cluster = Cluster::start(CAIRN, &home.path().join("data"), NODES);
@@ -102,21 +101,21 @@ async fn paused_nodes_hold_nobody_up_and_no_majority_is_said_in_time() {
     let through: Vec<S3> = left.iter().map(|node| cluster.s3(node)).collect();
     paused.iter().for_each(|node| cluster.signal(node, Signal::STOP));
     let standstill = writes_go_on(&through).await;
-    println!("paused {paused:?}: writes stood still for {standstill:?}");
-    assert!(standstill < STANDSTILL, "writes stood still for {standstill:?}");
-    // Two more, and nobody has a majority: said within the deadline of the log, never a hang, and nothing is lost by it.
+    println!("paused {paused:?}: writes stalled for {standstill:?}");
+    assert!(standstill < STANDSTILL, "writes stalled for {standstill:?}");
+    // Pausing two more loses the quorum. A write must fail within the proposal deadline instead of hanging.
     left[..2].iter().for_each(|node| cluster.signal(node, Signal::STOP));
     let asked = Instant::now();
     let answer = through[2].put(BUCKET, "minority", Bytes::from_static(b"no")).await;
     assert_eq!(answer.status(), Some(503), "{answer:?}");
-    assert!(asked.elapsed() < Duration::from_secs(15), "said after {:?}", asked.elapsed());
+    assert!(asked.elapsed() < Duration::from_secs(15), "the response took {:?}", asked.elapsed());
     paused.iter().chain(&left[..2]).for_each(|node| cluster.signal(node, Signal::CONT));
     writes_go_on(&cluster.nodes().iter().map(|node| cluster.s3(node)).collect::<Vec<_>>()).await;
     assert!(cluster.stop().success());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_comes_back_from_power_lost_at_once_and_a_node_that_lost_everything_joins_anew() {
+async fn cluster_recovers_from_power_loss_with_one_wiped_node() {
     let home = tempfile::tempdir().unwrap();
     let mut generator = Seed::take("all nodes").generator();
     let mut cluster = Cluster::start(CAIRN, &home.path().join("data"), 4);
@@ -126,7 +125,7 @@ async fn a_cluster_comes_back_from_power_lost_at_once_and_a_node_that_lost_every
     memory.write_through(&through, &mut generator, 4, 60).await;
     let nodes = cluster.nodes();
     nodes.iter().for_each(|node| cluster.kill(node));
-    // The last one comes back with an empty disk: it must be another node, and no vote under the old id.
+    // The last node restarts with an empty disk. It must get a new id and must not vote under the old one.
     let gone = &nodes[3];
     let dir = home.path().join("data").join("node-4");
     std::fs::remove_dir_all(dir.join("drive-4")).unwrap();
@@ -144,7 +143,7 @@ async fn a_cluster_comes_back_from_power_lost_at_once_and_a_node_that_lost_every
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_lost_its_log_comes_back_under_another_id() {
+async fn voter_without_its_log_rejoins_with_a_new_member_id() {
     let home = tempfile::tempdir().unwrap();
     let mut generator = Seed::take("a lost log").generator();
     let mut cluster = Cluster::start(CAIRN, &home.path().join("data"), 3);
@@ -168,8 +167,8 @@ async fn a_voter_that_lost_its_log_comes_back_under_another_id() {
         }
     }
     let back = cluster.restart(&victim);
-    assert_eq!(back.id, victim.id, "it is the same node: its drive and its chunks are there");
-    cluster.wait_until("three voters under ids of which one is new", HEALING, |status| {
+    assert_eq!(back.id, victim.id, "the node id must not change while its drive exists");
+    cluster.wait_until("three voters, one with a new member id", HEALING, |status| {
         let now = members(status);
         let kept = now.iter().filter(|(node, member)| before.get(*node) == Some(member)).count();
         status["metadata"]["voters"] == 3 && now.len() == 3 && kept == 2 && now[&victim.id] > before[&victim.id]

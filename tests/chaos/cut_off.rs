@@ -1,5 +1,5 @@
-//! The process that repairs ends at each moment of a move and of a rewrite at which that leaves something else behind. The next one goes on
-//! from there: everything reads as it was written, is fully redundant, and on the drives.
+//! Crashes the repair process at each failpoint of a chunk move or a stripe rewrite. After a restart all data must be
+//! readable, fully redundant and present on the drives.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,28 +15,27 @@ use cairn_repair::moments::Moment;
 use crate::CAIRN;
 use crate::workload::{BUCKET, Memory};
 
-/// How long the process may take to its end, and the next one until all is well.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// It has ended as it was told to, and not for any other reason.
+/// Checks that the process aborted at the failpoint and did not exit for another reason.
 fn must_have_died(status: std::process::ExitStatus, moment: Moment) {
     let aborted = rustix::process::Signal::ABORT.as_raw();
     assert_eq!(status.signal(), Some(aborted), "{}: {status:?}", moment.name());
 }
 
-/// The same server, which ends at a moment.
+/// The same launch with a failpoint enabled.
 fn mortal(launch: &Launch, moment: Moment) -> Launch {
     launch.clone().args(&["--crash-at", moment.name()])
 }
 
-/// The rows agree with each other, and the drives with the rows.
+/// Checks that the rows are consistent and match the drives.
 fn audit(server: &Server, when: &str) {
     let (said, code) = server.ask(&["audit", "--physical"]);
     assert_eq!(code, 0, "{when}: {said}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rebuild_that_ends_at_any_moment_is_gone_on_with() {
+async fn rebuild_resumes_after_crash_at_each_failpoint() {
     let mut generator = Seed::take("rebuilds cut off").generator();
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
@@ -62,7 +61,7 @@ async fn a_rebuild_that_ends_at_any_moment_is_gone_on_with() {
     memory.verify(&server.s3()).await;
 }
 
-/// Whether everything in the bucket has this class now.
+/// Whether the whole bucket has been re-encoded to this class.
 fn is_recoded(server: &Server, class: &str) -> bool {
     let found: serde_json::Value =
         serde_json::from_str(&server.ask(&["profile", "ls", "--json"]).0).unwrap_or_default();
@@ -71,7 +70,7 @@ fn is_recoded(server: &Server, class: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bucket_that_is_written_anew_outlives_an_end_at_any_moment() {
+async fn profile_change_resumes_after_crash_at_each_failpoint() {
     let mut generator = Seed::take("recoding cut off").generator();
     let home = tempfile::tempdir().unwrap();
     let launch = Launch::dev(CAIRN, &home.path().join("data"));
@@ -84,7 +83,7 @@ async fn a_bucket_that_is_written_anew_outlives_an_end_at_any_moment() {
     let moments = [Moment::ExtentsRead, Moment::StripeWritten, Moment::StripeReadBack, Moment::ExtentsMoved];
     for (moment, class) in moments.into_iter().zip(["NARROW", "STANDARD"].into_iter().cycle()) {
         let server = mortal(&launch, moment).start();
-        // It may end before it has answered; the wish is in the log before anything is done about it.
+        // The server may crash before it responds. The request is committed before any work starts.
         server.ask(&["profile", "apply", BUCKET, class, "--yes"]);
         must_have_died(server.wait_for_end(PATIENCE), moment);
         let server = launch.start();
@@ -101,15 +100,15 @@ async fn a_bucket_that_is_written_anew_outlives_an_end_at_any_moment() {
     }
 }
 
-/// How many stripes have another geometry than their profile's; none before they were counted.
+/// The number of stripes whose geometry differs from their profile's. `None` before the first scan.
 fn reshaped(server: &Server) -> Option<u64> {
     let status: serde_json::Value = serde_json::from_str(&server.ask(&["status", "--json"]).0).unwrap_or_default();
     status["data"]["as_of_index"].as_u64().and(status["data"]["stripes_narrow"].as_u64())
 }
 
-/// Stripes are coded anew for more drives. Compaction takes the same steps, to the same geometry.
+/// Widening re-encodes stripes for more drives. Stripe compaction uses the same steps.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stripes_that_are_coded_anew_outlive_an_end_at_any_moment() {
+async fn widening_resumes_after_crash_at_each_failpoint() {
     let mut generator = Seed::take("reshaping cut off").generator();
     let home = tempfile::tempdir().unwrap();
     let launch = Launch::dev(CAIRN, &home.path().join("data"));
@@ -133,17 +132,17 @@ async fn stripes_that_are_coded_anew_outlive_an_end_at_any_moment() {
     let s3 = server.s3();
     let began = Instant::now();
     while reshaped(&server) != Some(0) {
-        assert!(began.elapsed() < PATIENCE, "{:?} stripes are as they were", reshaped(&server));
+        assert!(began.elapsed() < PATIENCE, "{:?} stripes are still narrow", reshaped(&server));
         std::thread::sleep(Duration::from_millis(200));
     }
     for (key, body) in &written {
-        assert!(s3.get(BUCKET, key).await.ok() == *body, "{key} does not read as it was written");
+        assert!(s3.get(BUCKET, key).await.ok() == *body, "{key} has the wrong content");
     }
     server.wait_until_redundant(PATIENCE);
-    audit(&server, "all is coded anew");
+    audit(&server, "after re-encoding");
 }
 
-/// Small objects stand in the metadata, and move into a stripe once they fill one.
+/// Small objects are stored inline until there are enough to pack into a stripe.
 async fn packed(dir: &Path, moment: Moment) {
     let mut generator = Seed::take("packing cut off").generator();
     let launch = Launch::dev(CAIRN, dir);
@@ -151,7 +150,7 @@ async fn packed(dir: &Path, moment: Moment) {
     let s3 = server.s3();
     s3.make_bucket(BUCKET).await.ok();
     let (mut written, mut maybe): (BTreeMap<String, Bytes>, Option<String>) = (BTreeMap::new(), None);
-    // Twice as much as fills a stripe: the last ones are refused by nobody, because nobody is there any more.
+    // Write two stripes' worth. The last writes fail because the server has crashed.
     for number in 0..300 {
         let (key, body) = (format!("small {number}"), seed::bytes(&mut generator, 60_000));
         if !s3.put(BUCKET, &key, body.clone()).await.happened() {
@@ -161,7 +160,7 @@ async fn packed(dir: &Path, moment: Moment) {
         written.insert(key, body);
     }
     must_have_died(server.wait_for_end(PATIENCE), moment);
-    assert!(written.len() > 100, "it ended before there was anything to pack: {maybe:?}");
+    assert!(written.len() > 100, "the server exited before there was anything to pack: {maybe:?}");
     let server = launch.start();
     let s3 = server.s3();
     for (key, body) in &written {
@@ -172,7 +171,7 @@ async fn packed(dir: &Path, moment: Moment) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn small_objects_outlive_an_end_at_any_moment_of_their_packing() {
+async fn packing_resumes_after_crash_at_each_failpoint() {
     let home = tempfile::tempdir().unwrap();
     for moment in [Moment::ExtentsRead, Moment::StripeWritten, Moment::StripeReadBack, Moment::ExtentsMoved] {
         packed(&home.path().join(moment.name()), moment).await;

@@ -1,4 +1,4 @@
-//! A disk that does not come up with its machine, or dies under it: what was on it is rebuilt elsewhere, and nobody has to be there for it.
+//! A disk that is missing at startup, or fails at run time, is rebuilt elsewhere without operator action.
 
 use std::fs;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::{CAIRN, destroy};
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// A drive of the cluster, by what it is called.
+/// Finds a drive by the end of its path.
 fn drive<'a>(status: &'a Value, label: &str) -> &'a Value {
     let drives = status["drives"].as_array();
     drives
@@ -22,7 +22,7 @@ fn drive<'a>(status: &'a Value, label: &str) -> &'a Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_does_not_come_up_is_rebuilt_by_itself() {
+async fn failed_disk_is_rebuilt_automatically() {
     let home = tempfile::tempdir().unwrap();
     let mut generator = Seed::take("a dead disk").generator();
     let mut cluster = Cluster::start(CAIRN, &home.path().join("data"), 3);
@@ -52,25 +52,25 @@ async fn a_disk_that_does_not_come_up_is_rebuilt_by_itself() {
     println!("the disk was lost and rebuilt after {took:?}");
     memory.verify(&cluster.s3(&nodes[0])).await;
 
-    // Somebody has found the loose cable: the disk is used again.
+    // The disk is reconnected and must be used again.
     cluster.kill(&node);
     fs::rename(&away, &second).unwrap();
     cluster.restart(&node);
-    cluster.wait_until("taken back", PATIENCE, |status| {
+    cluster.wait_until("the disk is active again", PATIENCE, |status| {
         status["fully_redundant"] == true && drive(status, "second")["state"] == "active"
     });
     memory.verify(&cluster.s3(&nodes[0])).await;
 
-    // This time it dies while everything runs: nothing on it can be read, and nothing written.
+    // Now the disk fails at run time, for both reads and writes.
     for chunks in fs::read_dir(second.join("chunks")).unwrap() {
         fs::File::options().write(true).open(chunks.unwrap().path()).unwrap().set_len(0).unwrap();
     }
     destroy(&second);
-    let took = cluster.wait_until("rebuilt without a start", PATIENCE, |status| {
+    let took = cluster.wait_until("rebuilt without a restart", PATIENCE, |status| {
         let dead = drive(status, "second");
         status["fully_redundant"] == true && dead["state"] != "active" && dead["chunks"].as_u64().unwrap_or(0) == 0
     });
-    println!("the disk died under its node and was rebuilt after {took:?}");
+    println!("the disk failed at run time and was rebuilt after {took:?}");
     memory.verify(&cluster.s3(&nodes[0])).await;
     let (audit, code) = cluster.ask(&["audit", "--physical"]);
     assert_eq!(code, 0, "{audit}");

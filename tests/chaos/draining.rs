@@ -1,5 +1,4 @@
-//! Drives and nodes are taken out of use while clients read and write: no request fails, and a kill in the middle changes
-//! nothing but the time it takes.
+//! Draining and adding drives under load. No request may fail, and a crash may only delay the job.
 
 use std::fs;
 use std::path::PathBuf;
@@ -14,23 +13,22 @@ use tokio::time::timeout;
 use crate::CAIRN;
 use crate::workload::{BUCKET, Memory};
 
-/// Within this time a drive must be empty.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Writes, with some clients, of which each must be acknowledged.
+/// Runs concurrent writes, all of which must be acknowledged.
 async fn write_all(memory: &mut Memory, through: &[S3], generator: &mut StdRng, writes: usize) {
     let acknowledged = memory.write_through(through, generator, 4, writes).await;
-    assert_eq!(acknowledged, 4 * writes, "no request fails because a drive is drained");
+    assert_eq!(acknowledged, 4 * writes, "no request may fail during a drain");
 }
 
-/// Some MiB for each drive: with a bound on how fast data moves, a job on any of them lasts for seconds.
+/// Stores several MiB per drive, so that a rate-limited job takes a few seconds.
 async fn write_large(s3: &S3, generator: &mut StdRng) {
     for number in 0..8 {
         s3.put(BUCKET, &format!("large/{number}"), seed::bytes(generator, 2 << 20)).await.ok();
     }
 }
 
-/// So that clients are busy for a while beside what moves.
+/// Limits the repair rate, so that the job overlaps with client load.
 fn hold_back(server: &Server, bytes_per_second: &str) {
     assert_eq!(server.ask(&["repair", "throttle", "--bytes-per-second", bytes_per_second]).1, 0);
 }
@@ -53,7 +51,7 @@ fn drives(server: &Server) -> Vec<(String, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_is_drained_under_load_and_unplugged() {
+async fn drive_is_drained_under_load_and_removed() {
     let mut generator = Seed::take("a drained disk").generator();
     let home = tempfile::tempdir().unwrap();
     let state = home.path().join("state");
@@ -63,10 +61,10 @@ async fn a_disk_is_drained_under_load_and_unplugged() {
     let mut memory = Memory::default();
     write_all(&mut memory, &[server.s3()], &mut generator, 60).await;
     write_large(&server.s3(), &mut generator).await;
-    assert_eq!(server.ask(&["drive", "drain", "disk-3"]).1, 1, "nobody was asked, and nobody said yes");
+    assert_eq!(server.ask(&["drive", "drain", "disk-3"]).1, 1, "a drain requires confirmation");
     assert_eq!(drives(&server).iter().filter(|(_, state)| state == "active").count(), 7);
 
-    // Power goes in the middle. The wish is in the log, and so is how slowly it may go: most of it is still to be done afterwards.
+    // Crash during the drain. The request and the rate limit are both in the log, and most of the work remains.
     hold_back(&server, "256KiB");
     assert_eq!(server.ask(&["drive", "drain", "disk-3", "--yes"]).1, 0);
     write_all(&mut memory, &[server.s3()], &mut generator, 5).await;
@@ -77,22 +75,22 @@ async fn a_disk_is_drained_under_load_and_unplugged() {
     hold_back(&server, "1MiB");
     let drained = timeout(PATIENCE, server.ask_beside(&["drive", "drain", "disk-3", "--yes", "--wait"]));
     let said =
-        memory.busy_while(std::slice::from_ref(&s3), &mut generator, drained).await.expect("it is empty in time");
+        memory.busy_while(std::slice::from_ref(&s3), &mut generator, drained).await.expect("the drain finishes in time");
     assert!(said.0.contains(&format!("drained {}", home.path().join("disk-3").display())) && said.1 == 0, "{said:?}");
     assert!(drives(&server).iter().all(|(label, _)| label != "disk-3"), "{:?}", drives(&server));
     let found = status(&server);
     let used: Vec<&str> = found["drives"].as_array().unwrap().iter().filter_map(|drive| drive["id"].as_str()).collect();
     let roster = found["metadata"]["log_drives"].as_array().unwrap();
-    assert!(roster.iter().all(|drive| used.contains(&drive.as_str().unwrap())), "the log has left it");
+    assert!(roster.iter().all(|drive| used.contains(&drive.as_str().unwrap())), "the log must no longer use the drive");
     server.wait_until_closed(&disks[2], PATIENCE);
     memory.verify(&s3).await;
-    assert_eq!(server.ask(&["drive", "drain", "disk-4", "--yes"]).1, 1, "six drives are as many as a stripe is wide");
+    assert_eq!(server.ask(&["drive", "drain", "disk-4", "--yes"]).1, 1, "the stripe width requires six drives");
     server.wait_until_redundant(PATIENCE);
     let (audit, code) = server.ask(&["audit", "--physical"]);
     assert_eq!(code, 0, "{audit}");
     server.stop();
 
-    // Whether it is still there or not makes no difference.
+    // The server must start with or without the drained disk.
     let server = Launch::server(CAIRN, &state, &disks).start();
     memory.verify(&server.s3()).await;
     server.stop();
@@ -105,7 +103,7 @@ async fn a_disk_is_drained_under_load_and_unplugged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_is_added_and_takes_its_share_under_load() {
+async fn added_drive_is_rebalanced_under_load() {
     let mut generator = Seed::take("an added disk").generator();
     let home = tempfile::tempdir().unwrap();
     let state = home.path().join("state");
@@ -131,7 +129,7 @@ async fn a_disk_is_added_and_takes_its_share_under_load() {
     let found = status(&server);
     let drives = found["drives"].as_array().unwrap();
     let new = drives.iter().find(|drive| drive["label"].as_str().is_some_and(|path| path.ends_with("disk-7"))).unwrap();
-    // Clients have written over some of it meanwhile.
+    // Clients have overwritten some objects, so the exact count is unknown.
     assert!(new["chunks"].as_u64().unwrap() > 0, "{new}");
     let (audit, code) = server.ask(&["audit", "--physical"]);
     assert_eq!(code, 0, "{audit}");
@@ -139,7 +137,7 @@ async fn a_disk_is_added_and_takes_its_share_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_daemon_that_slept_in_the_middle_of_a_drain_does_no_harm() {
+async fn paused_repair_leader_does_not_corrupt_a_drain() {
     let mut generator = Seed::take("a daemon that slept").generator();
     let home = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(CAIRN, &home.path().join("data"), 5);
@@ -148,10 +146,10 @@ async fn a_daemon_that_slept_in_the_middle_of_a_drain_does_no_harm() {
     let through: Vec<S3> = nodes.iter().map(|node| cluster.s3(node)).collect();
     let mut memory = Memory::default();
     write_all(&mut memory, &through, &mut generator, 60).await;
-    // Slowly, so that it is paused in the middle.
+    // Throttle the drain so that the pause interrupts it.
     assert_eq!(cluster.ask(&["repair", "throttle", "--bytes-per-second", "1MiB"]).1, 0);
     let repairs = |status: &serde_json::Value| status["repair"]["node"].as_str().map(str::to_owned);
-    let sleeper = repairs(&cluster.status()).expect("a node repairs");
+    let sleeper = repairs(&cluster.status()).expect("a repair leader exists");
     let drained = nodes.iter().find(|node| node.id != sleeper).unwrap();
     assert_eq!(cluster.ask(&["node", "drain", &drained.id, "--yes"]).1, 0);
     cluster.wait_until("draining", PATIENCE, |status| {
@@ -160,13 +158,13 @@ async fn a_daemon_that_slept_in_the_middle_of_a_drain_does_no_harm() {
     });
     let asleep = nodes.iter().find(|node| node.id == sleeper).unwrap();
     cluster.signal(asleep, Signal::STOP);
-    cluster.wait_until("another one repairs", PATIENCE, |status| {
+    cluster.wait_until("another node leads repair", PATIENCE, |status| {
         repairs(status).is_some_and(|node| node != sleeper) && status["repair"]["jobs"].as_array().is_some()
     });
-    // It goes on where it was, and whoever took over goes on too, as fast as it can.
+    // The old repair leader resumes its stale work while the new one continues at full speed.
     cluster.signal(asleep, Signal::CONT);
     assert_eq!(cluster.ask(&["repair", "throttle", "--bytes-per-second", "none"]).1, 0);
-    cluster.wait_until("drained, and all is sound", PATIENCE, |status| {
+    cluster.wait_until("drained and fully redundant", PATIENCE, |status| {
         let drives = status["drives"].as_array().cloned().unwrap_or_default();
         status["fully_redundant"] == true && drives.len() == 4 && drives.iter().all(|drive| drive["state"] == "active")
     });
@@ -179,10 +177,10 @@ async fn a_daemon_that_slept_in_the_middle_of_a_drain_does_no_harm() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_is_drained_under_load() {
+async fn node_is_drained_under_load() {
     let mut generator = Seed::take("a drained node").generator();
     let home = tempfile::tempdir().unwrap();
-    // 2+2 on five nodes: one can be done without.
+    // 2+2 on five nodes leaves one to spare.
     let cluster = Cluster::start(CAIRN, &home.path().join("data"), 5);
     let nodes = cluster.nodes();
     cluster.s3(&nodes[0]).make_bucket(BUCKET).await.ok();
@@ -196,7 +194,7 @@ async fn a_node_is_drained_under_load() {
     let said = memory.busy_while(&through, &mut generator, timeout(PATIENCE, cluster.ask_beside(&args))).await;
     let said = said.unwrap_or_else(|_| panic!("{:#}", cluster.status()["repair"]));
     assert_eq!(said.1, 0, "{said:?}");
-    cluster.wait_until("four drives, all sound", PATIENCE, |status| {
+    cluster.wait_until("four drives and full redundancy", PATIENCE, |status| {
         status["fully_redundant"] == true && status["drives"].as_array().is_some_and(|drives| drives.len() == 4)
     });
     for s3 in &through {

@@ -1,4 +1,5 @@
-//! A cluster goes over to TLS between its nodes, one restart after the other, and nobody without a certificate gets in afterwards.
+//! Mutual TLS between nodes: enabling it by rolling restart, rejecting peers without a certificate, and rotating
+//! certificates.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -17,13 +18,13 @@ use crate::CAIRN;
 
 const MACHINES: [&str; 3] = ["one", "two", "three"];
 
-/// Where a node's certificates are, as `cairn join` is told.
+/// The certificate flags for `cairn join`.
 const FILES: &str = "--node-cert /etc/cairn/node.crt --node-key /etc/cairn/node.key --node-ca /etc/cairn/nodes-ca.crt";
 
-/// How long replaced files may take until they are in use. They are looked at every ten seconds.
+/// Certificate files are reloaded every ten seconds.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// An authority, and one certificate of it for all nodes, in the directory of each.
+/// Creates a CA and one shared node certificate, and installs them on each machine.
 fn certify(site: &Site, machines: &[&str]) {
     certify_until(site, machines, 700_000);
 }
@@ -48,7 +49,7 @@ fn certify_until(site: &Site, machines: &[&str], day: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_goes_over_to_tls_between_its_nodes_while_clients_write() {
+async fn node_tls_is_enabled_by_rolling_restart() {
     let home = tempfile::tempdir().unwrap();
     let mut site = Site::new(CAIRN, home.path());
     let site = &mut site;
@@ -71,7 +72,7 @@ async fn a_cluster_goes_over_to_tls_between_its_nodes_while_clients_write() {
             fs::write(&file, format!("{before}{step}")).unwrap();
             site.must("one", &format!("cairn node can-stop 10.0.0.{}:7000 --wait", at + 1));
             site.stop(machine);
-            // What is written while it is away is written to the others: they talk, whichever of them speaks TLS already.
+            // The other two nodes must interoperate, whether or not each uses TLS yet.
             let body = Bytes::from(vec![written; 300_000]);
             through[(at + 1) % 3].put("films", &format!("{written}"), body).await.ok();
             written += 1;
@@ -85,7 +86,7 @@ async fn a_cluster_goes_over_to_tls_between_its_nodes_while_clients_write() {
         assert_eq!(read, vec![number; 300_000]);
     }
 
-    // Whoever has the secret, and no certificate, stays outside.
+    // The cluster secret alone is not enough to join.
     let join = format!("cairn join /srv/disk-1 --listen 10.0.0.4:7000 --token {token}");
     let (said, code) = site.run("four", &join);
     assert!(code == 1 && said.contains("takes TLS only") && said.trim().lines().count() == 1, "{said}");
@@ -95,7 +96,7 @@ async fn a_cluster_goes_over_to_tls_between_its_nodes_while_clients_write() {
     assert_eq!(nodes.as_array().map(Vec::len), Some(4), "{nodes}");
 }
 
-/// Has a machine ask one node alone whether it may join: what was said, and whether it may.
+/// Tries to join through one node only. Returns the output and whether it succeeded.
 fn knocks(site: &mut Site, machine: &str, at: usize) -> (String, bool) {
     let cluster = ClusterFile::read(&site.path("one", "/etc/cairn/cluster.json")).unwrap();
     let seeds = vec![site.address(&format!("10.0.0.{at}:7000")).parse().unwrap()];
@@ -105,7 +106,7 @@ fn knocks(site: &mut Site, machine: &str, at: usize) -> (String, bool) {
     (said, code == 0)
 }
 
-/// The same until it may.
+/// Retries [`try_join`] until it succeeds.
 fn gets_in(site: &mut Site, machine: &str, at: usize) {
     let began = Instant::now();
     loop {
@@ -113,13 +114,13 @@ fn gets_in(site: &mut Site, machine: &str, at: usize) {
         if well {
             return;
         }
-        assert!(began.elapsed() < PATIENCE, "node {at} does not go by its new files: {said}");
+        assert!(began.elapsed() < PATIENCE, "node {at} did not reload its certificates: {said}");
         std::thread::sleep(Duration::from_millis(500));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn authority_and_certificates_are_replaced_while_the_nodes_run() {
+async fn ca_and_certificates_are_rotated_without_restart() {
     let home = tempfile::tempdir().unwrap();
     let mut site = Site::new(CAIRN, home.path());
     let site = &mut site;
@@ -129,7 +130,7 @@ async fn authority_and_certificates_are_replaced_while_the_nodes_run() {
     let through = [1, 3].map(|at| S3::new(&site.address(&format!("http://10.0.0.{at}:9000")), key.clone()));
     through[0].make_bucket("films").await.ok();
 
-    // Whoever has a certificate of another authority stays outside, until that one is believed, too.
+    // Certificates from a new CA are rejected until the nodes trust that CA.
     let newcomers = ["four", "five", "six", "seven", "eight", "nine"];
     certify(site, &newcomers);
     let file = |site: &Site, machine: &str, name: &str| site.path(machine, "/etc/cairn").join(name);
@@ -137,13 +138,13 @@ async fn authority_and_certificates_are_replaced_while_the_nodes_run() {
     let (old, new) = (read(site, "one", "nodes-ca.crt"), read(site, "four", "nodes-ca.crt"));
     let both = format!("{old}{new}");
     newcomers[..3].iter().for_each(|machine| fs::write(file(site, machine, "nodes-ca.crt"), &both).unwrap());
-    assert!(!knocks(site, "four", 1).1, "nobody has signed it whom the nodes believe");
+    assert!(!knocks(site, "four", 1).1, "the new CA is not trusted yet");
     MACHINES.iter().for_each(|machine| fs::write(file(site, machine, "nodes-ca.crt"), &both).unwrap());
     for (at, machine) in (1..).zip(&newcomers[..3]) {
         gets_in(site, machine, at);
     }
-    // Then the nodes show certificates of the new one, and whoever believes no other finds them.
-    assert!(!knocks(site, "seven", 1).1, "the nodes still show the old ones");
+    // Once the nodes present new certificates, peers that trust only the new CA can join.
+    assert!(!knocks(site, "seven", 1).1, "the nodes still present the old certificates");
     for name in ["node.crt", "node.key"] {
         let text = read(site, "four", name);
         MACHINES.iter().for_each(|machine| fs::write(file(site, machine, name), &text).unwrap());
@@ -151,11 +152,11 @@ async fn authority_and_certificates_are_replaced_while_the_nodes_run() {
     for (at, machine) in (1..).zip(&newcomers[3..]) {
         gets_in(site, machine, at);
     }
-    // Nobody was started again, and they talk.
+    // The cluster still works, without any restart.
     let body = Bytes::from(vec![7; 300_000]);
     through[1].put("films", "title", body.clone()).await.ok();
     assert_eq!(through[0].get("films", "title").await.ok(), body);
-    // One that is started again has to greet all others anew.
+    // A restarted node must complete new handshakes with all peers.
     site.stop("two");
     site.start("two");
     let began = Instant::now();
@@ -170,7 +171,7 @@ async fn authority_and_certificates_are_replaced_while_the_nodes_run() {
 }
 
 #[test]
-fn a_certificate_is_named_before_it_ends_whichever_node_is_asked() {
+fn every_node_reports_expiring_certificates() {
     let home = tempfile::tempdir().unwrap();
     let mut site = Site::new(CAIRN, home.path());
     let site = &mut site;
@@ -180,7 +181,7 @@ fn a_certificate_is_named_before_it_ends_whichever_node_is_asked() {
     for machine in ["one", "two"] {
         let began = Instant::now();
         loop {
-            // Until each has heard that the other one is alive.
+            // Retry until each node sees the other as alive.
             let (said, _) = site.run(machine, "cairn status");
             if said.lines().filter(|line| line.starts_with("Advice") && line.contains("expires in")).count() == 2 {
                 break;

@@ -1,5 +1,5 @@
-//! More drives robbed of their chunks than data survives: what is lost is named, and nothing else is affected. The meter is
-//! compared with what an audit of the drives finds, and with what clients can read.
+//! Data loss beyond the parity count. Lost objects must be reported and others unaffected. The redundancy status is
+//! compared with a physical audit and with client reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,7 +13,6 @@ use serde_json::Value;
 use crate::CAIRN;
 use crate::workload::BUCKET;
 
-/// How long the daemon may take to find, to repair what can be repaired, and to count.
 const PATIENCE: Duration = Duration::from_secs(90);
 
 fn status(server: &Server) -> Value {
@@ -27,29 +26,29 @@ fn until(server: &Server, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
         if holds(&status) {
             return status;
         }
-        assert!(began.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}: {status:#}");
+        assert!(began.elapsed() < PATIENCE, "timed out after {PATIENCE:?}: {what}: {status:#}");
         std::thread::sleep(Duration::from_millis(200));
     }
 }
 
-/// By stripe, how many of its chunks the drives do not have.
+/// The number of missing chunks per stripe, according to a physical audit.
 fn missing(server: &Server) -> BTreeMap<String, u64> {
     let (text, _) = server.ask(&["audit", "--physical", "--json"]);
     let report: Value = serde_json::from_str(&text).unwrap();
     let mut stripes = BTreeMap::new();
     for imbalance in report["mismatches"].as_array().unwrap() {
-        let chunk = imbalance["subject"].as_str().unwrap().strip_prefix("chunk ").expect("nothing else is wrong");
+        let chunk = imbalance["subject"].as_str().unwrap().strip_prefix("chunk ").expect("only chunks are missing");
         *stripes.entry(chunk.split('/').next().unwrap().to_owned()).or_default() += 1;
     }
     stripes
 }
 
-/// Whether each object can be read; what can must be what was written.
+/// Returns the keys that cannot be read, and verifies the content of the others.
 async fn unreadable(s3: &S3, objects: &BTreeMap<String, Bytes>) -> BTreeSet<String> {
     let mut unreadable = BTreeSet::new();
     for (key, body) in objects {
         match s3.get(BUCKET, key).await {
-            Answer::Said(status, found) if status.is_success() => assert!(found == *body, "{key} reads otherwise"),
+            Answer::Said(status, found) if status.is_success() => assert!(found == *body, "{key} has the wrong content"),
             Answer::Said(status, said) => {
                 let said = String::from_utf8(said.to_vec()).unwrap();
                 assert!(status.as_u16() == 500 && said.contains("InternalError") && said.contains("lost"), "{said}");
@@ -62,16 +61,16 @@ async fn unreadable(s3: &S3, objects: &BTreeMap<String, Bytes>) -> BTreeSet<Stri
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_drives_lost_cost_just_the_objects_that_needed_them_and_these_are_named() {
+async fn three_lost_drives_lose_only_affected_objects() {
     let mut generator = Seed::take("exposure").generator();
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
-    // Eight drives and stripes on six: three lost ones are more than some stripes survive, and not than all do.
+    // With six-chunk stripes on eight drives, losing three drives destroys some stripes but not all.
     let server = Launch::dev(CAIRN, &dir).args(&["--drives", "8"]).start();
     let s3 = server.s3();
     s3.make_bucket(BUCKET).await.ok();
     s3.make_bucket("untouched").await.ok();
-    s3.put("untouched", "small", Bytes::from_static(b"stands in the metadata")).await.ok();
+    s3.put("untouched", "small", Bytes::from_static(b"stored inline")).await.ok();
     let mut objects = BTreeMap::new();
     for number in 0..40 {
         let (key, body) = (format!("object {number}"), seed::bytes(&mut generator, 150_000 + number * 1000));
@@ -79,7 +78,7 @@ async fn three_drives_lost_cost_just_the_objects_that_needed_them_and_these_are_
         objects.insert(key, body);
     }
     let counted = |status: &Value| status["degraded"]["counted_at_index"].is_u64();
-    let found = until(&server, "all is whole", |status| counted(status) && status["data"]["stripes"] == 40);
+    let found = until(&server, "all stripes are healthy", |status| counted(status) && status["data"]["stripes"] == 40);
     assert_eq!(found["degraded"]["total"]["healthy"]["objects"], 41, "{found:#}");
     assert!(found["degraded"]["since_ms"].is_null() && found["data"]["survives_drives"] == 2, "{found:#}");
     assert_eq!(server.ask(&["unreadable"]), ("all objects are readable\n".to_owned(), 0));
@@ -99,13 +98,13 @@ async fn three_drives_lost_cost_just_the_objects_that_needed_them_and_these_are_
             && data["stripes_lost"] == data["stripes_degraded"]
             && status["degraded"]["total"]["by_margin"].as_object().is_some_and(serde_json::Map::is_empty)
     };
-    let found = until(&server, "what can be repaired is", settled);
-    // What the drives say themselves.
+    let found = until(&server, "all repairable stripes are repaired", settled);
+    // Compare with the drives.
     let missing = missing(&server);
     assert!(missing.values().all(|chunks| *chunks == 3), "{missing:?}");
     assert_eq!(found["data"]["stripes_lost"], missing.len(), "{found:#}");
     assert_eq!(found["data"]["chunks_missing"], 3 * missing.len());
-    // What clients can read.
+    // Compare with client reads.
     let lost = unreadable(&s3, &objects).await;
     assert!(!lost.is_empty() && lost.len() < objects.len(), "{} of {} objects", lost.len(), objects.len());
     let (total, buckets) = (&found["degraded"]["total"], found["degraded"]["buckets"].as_array().unwrap());
@@ -117,7 +116,7 @@ async fn three_drives_lost_cost_just_the_objects_that_needed_them_and_these_are_
     assert_eq!(total["lost"]["bytes"], bytes);
     assert_eq!((buckets.len(), &buckets[0]["name"]), (1, &BUCKET.into()), "{buckets:?}");
     assert!(found["degraded"]["since_ms"].is_u64() && found["fully_redundant"] == false);
-    // What is listed.
+    // Compare with `cairn unreadable`.
     let (text, code) = server.ask(&["unreadable", "--json"]);
     let listed: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert!(listed.iter().all(|found| found["reason"] == "lost" && found["bucket"] == BUCKET), "{text}");
@@ -128,7 +127,7 @@ async fn three_drives_lost_cost_just_the_objects_that_needed_them_and_these_are_
     let (text, code) = server.ask(&["status"]);
     assert!(code == 3 && text.contains(&format!("{} versions are lost", lost.len())), "{text}");
 
-    // Nothing else is affected: writes go on, and what is lost can be deleted. Then all is well.
+    // Writes still work, and deleting the lost objects restores a healthy status.
     s3.put(BUCKET, "new", seed::bytes(&mut generator, 200_000)).await.ok();
     for key in &lost {
         s3.delete(BUCKET, key).await.ok();

@@ -189,7 +189,7 @@ async fn fill_and_recover(deployment: &mut Deployment, disks: &[PathBuf], order:
     assert!(written.iter().filter(|(size, _)| *size == order[0]).count() > 10);
     assert_reported_as_full(deployment);
 
-    // From here on nothing that is freed can be had again.
+    // From here on, the filler takes any space that is freed.
     let filler = Filler::start(disks);
     deployment.kill_and_restart();
     deployment.wait_for("full after the restart", refuses_everything).await;
@@ -226,7 +226,7 @@ async fn fill_and_recover(deployment: &mut Deployment, disks: &[PathBuf], order:
     assert_eq!(code, 0, "{audit}");
 }
 
-/// A gateway learns a moment after the rows that there is space again.
+/// The gateway sees freed space shortly after it is recorded in the rows.
 async fn put_when_admitted(s3: &S3, size: usize, number: usize) {
     let began = Instant::now();
     loop {

@@ -1,4 +1,4 @@
-//! What clients saw while nodes were killed and paused under them: one order of everything explains it.
+//! Checks that client operations are linearizable while nodes are killed and paused.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -19,17 +19,16 @@ use rustix::process::Signal;
 use crate::workload::BUCKET;
 use crate::{CAIRN, long};
 
-/// How many clients, each with one request at a time.
+/// Each client has one request in flight.
 const CLIENTS: u64 = 6;
 
-/// How many keys they contend for. Few, so that conditions fail as often as they hold; other ones in each round, so that what
-/// was left unknown in one does not burden the next.
+/// Few keys, so that conditions often fail. Each round uses new keys, so that unknown outcomes do not accumulate.
 const KEYS: usize = 4;
 
-/// What is shared by the clients and whoever takes nodes away from them.
+/// State shared by the clients and the fault injector.
 struct Stage {
     history: History,
-    /// The nodes that are neither killed nor paused at the moment.
+    /// The nodes that are neither killed nor paused.
     standing: Mutex<Vec<S3>>,
     round: AtomicU64,
     over: AtomicBool,
@@ -50,7 +49,6 @@ fn tag(body: &[u8]) -> String {
     hex::encode(Md5::digest(body))
 }
 
-/// One client's requests until it is over.
 async fn client(stage: &Stage, number: u64, mut generator: StdRng) {
     let mut known: Option<String> = None;
     while !stage.over.load(Ordering::Relaxed) {
@@ -92,22 +90,22 @@ async fn send(s3: &S3, key: &str, ask: &Ask, body: Bytes) -> Seen {
         (Ask::Create(_) | Ask::Replace { .. }, Answer::Said(status, _)) if [404, 412].contains(&status.as_u16()) => {
             Seen::Differs
         }
-        // Another write to the key was under way: it took no effect, and S3 says so.
+        // 409: a concurrent write conflicted, and this one had no effect.
         (_, Answer::Said(status, _)) if status.as_u16() == 409 => Seen::Refused,
         (_, Answer::Said(status, _)) if status.is_server_error() => Seen::Unknown,
         (_, Answer::Unknown(_)) => Seen::Unknown,
-        (ask, answer) => panic!("{ask:?} of {key} was answered {answer:?}"),
+        (ask, answer) => panic!("{ask:?} of {key} returned {answer:?}"),
     }
 }
 
-/// Takes some nodes away, a minority of all, and gives them back, round after round.
+/// Repeatedly kills or pauses a minority of the nodes, and then restores them.
 async fn take_away(stage: &Stage, cluster: &mut Cluster, rounds: usize, generator: &mut StdRng) {
     for _ in 0..rounds {
         let nodes = cluster.nodes();
         let count = generator.random_range(1..=(nodes.len() - 1) / 2);
         let mut chosen: Vec<Node> = nodes.sample(generator, count).cloned().collect();
         if generator.random_ratio(1, 2) {
-            // The leader of the log has most to lose.
+            // Prefer the leader, whose failure is the hardest case.
             let leader = cluster.leader();
             if !chosen.contains(&leader) {
                 chosen[0] = leader;
@@ -115,7 +113,7 @@ async fn take_away(stage: &Stage, cluster: &mut Cluster, rounds: usize, generato
         }
         let (killed, paused): (Vec<Node>, Vec<Node>) = chosen.into_iter().partition(|_| generator.random_ratio(1, 2));
         println!("killed {killed:?}, paused {paused:?}");
-        // Asking who leads may have held up the clients: they are in the midst of something again when it happens.
+        // The leader lookup may have blocked the clients. Let them get requests in flight again.
         tokio::time::sleep(Duration::from_millis(generator.random_range(50..200))).await;
         for node in &killed {
             cluster.kill(node);
@@ -136,12 +134,12 @@ async fn take_away(stage: &Stage, cluster: &mut Cluster, rounds: usize, generato
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_order_explains_what_clients_saw_of_five_nodes() {
+async fn five_node_cluster_is_linearizable() {
     one_order_explains(5).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_order_explains_what_clients_saw_of_three_voters() {
+async fn three_node_cluster_is_linearizable() {
     one_order_explains(3).await;
 }
 
@@ -162,11 +160,11 @@ async fn one_order_explains(nodes: usize) {
         (0..CLIENTS).map(|number| client(&stage, number, StdRng::seed_from_u64(generator.random()))).collect();
     tokio::join!(join_all(clients), take_away(&stage, &mut cluster, rounds, &mut generator));
     println!("{} operations on {} keys", stage.history.len(), stage.history.keys().len());
-    assert!(stage.history.len() > 100 * rounds, "too little was asked to mean anything");
+    assert!(stage.history.len() > 100 * rounds, "too few operations for a meaningful check");
     if let Err(violation) = stage.history.check() {
         panic!("{violation}");
     }
-    // Whatever was refused, repeated and left unknown: every count is what there is, and every chunk that is named is there.
+    // Despite rejections, retries and unknown outcomes, all counts must match and all referenced chunks must exist.
     let redundant = |status: &serde_json::Value| status["fully_redundant"] == true;
     cluster.wait_until("everything is redundant", Duration::from_secs(120), redundant);
     let (report, code) = tokio::task::block_in_place(|| cluster.ask(&["audit", "--physical", "--json"]));

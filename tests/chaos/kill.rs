@@ -1,4 +1,4 @@
-//! Kill -9 in the middle of writes, over and over.
+//! Repeated SIGKILL during writes.
 
 use std::time::Duration;
 
@@ -35,5 +35,5 @@ async fn every_acknowledged_object_survives_kill_9() {
     let server = launch.start();
     memory.verify(&server.s3()).await;
     server.wait_until_redundant(Duration::from_secs(60));
-    assert!(memory.acknowledged() > 0 && acknowledged > rounds, "the test wrote too little to mean anything");
+    assert!(memory.acknowledged() > 0 && acknowledged > rounds, "too few writes for a meaningful check");
 }

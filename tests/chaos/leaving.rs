@@ -1,4 +1,4 @@
-//! Nodes that leave a cluster, come back to it, and are not what they were.
+//! Membership changes: removed nodes, swapped drives, replaced voters, clock skew and version upgrades.
 
 use std::time::{Duration, Instant};
 
@@ -9,10 +9,9 @@ use serde_json::Value;
 
 use crate::CAIRN;
 
-/// How long what follows by itself may take: silence, suspicion, another seat.
+/// Time allowed for failure detection and voter replacement.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// What each machine has.
 const DISKS: &str = "/srv/disk-1 /srv/disk-2";
 
 fn nodes(site: &mut Site) -> Vec<Value> {
@@ -20,7 +19,7 @@ fn nodes(site: &mut Site) -> Vec<Value> {
     serde_json::from_str::<Value>(&text).ok().and_then(|nodes| nodes.as_array().cloned()).unwrap_or_default()
 }
 
-/// The node that others reach there, once it is as it should be.
+/// Waits until the node at `address` satisfies the condition.
 fn wait_for(site: &mut Site, address: &str, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
     let began = Instant::now();
     loop {
@@ -34,7 +33,7 @@ fn wait_for(site: &mut Site, address: &str, what: &str, is_so: impl Fn(&Value) -
 }
 
 #[test]
-fn a_node_that_is_gone_for_good_is_forgotten_and_does_not_come_back_as_what_it_was() {
+fn removed_node_cannot_rejoin_with_its_old_drives() {
     let home = tempfile::tempdir().unwrap();
     let mut site = Site::new(CAIRN, home.path());
     let site = &mut site;
@@ -44,17 +43,17 @@ fn a_node_that_is_gone_for_good_is_forgotten_and_does_not_come_back_as_what_it_w
     assert!(code == 1 && said.contains("is alive"), "{said}");
     site.kill("four");
     let (said, code) = site.run("one", "cairn node remove 10.0.0.4:7000 --gone");
-    assert!(code == 1 && (said.contains("--yes") || said.contains("is alive")), "nobody is there to be asked: {said}");
+    assert!(code == 1 && (said.contains("--yes") || said.contains("is alive")), "removal requires confirmation: {said}");
     let began = Instant::now();
-    // It takes a moment until the others miss it.
+    // Retry until the failure is detected.
     while site.run("one", "cairn node remove 10.0.0.4:7000 --gone --wait --yes").1 != 0 {
-        assert!(began.elapsed() < PATIENCE, "it is not forgotten");
+        assert!(began.elapsed() < PATIENCE, "the node was not removed");
         std::thread::sleep(Duration::from_millis(500));
     }
     assert_eq!(nodes(site).len(), 3);
     let said = site.start_refused("four");
     assert!(said.contains("was removed from the cluster"), "{said}");
-    // Empty disks are another node.
+    // With empty disks it joins as a new node.
     for disk in ["/srv/disk-1", "/srv/disk-2"] {
         std::fs::remove_dir_all(site.path("four", disk)).unwrap();
     }
@@ -64,17 +63,18 @@ fn a_node_that_is_gone_for_good_is_forgotten_and_does_not_come_back_as_what_it_w
 }
 
 #[test]
-fn drives_that_were_swapped_between_two_nodes_are_served_where_they_are() {
+fn drives_swapped_between_nodes_are_served() {
     let home = tempfile::tempdir().unwrap();
     let mut site = Site::new(CAIRN, home.path());
     let site = &mut site;
     site.form(&["one", "two", "three", "four"], DISKS, &[]);
-    // Half of each node's log goes with its disk. Of two voters that would be a majority, and nobody could go on before they are back.
+    // Each swapped disk holds half of a node's log. Swap between a voter and a non-voter, because two affected voters
+    // would lose the quorum.
     let voter = ["two", "three", "four"].into_iter().zip(2..).find(|(_, number)| {
         let address = format!("10.0.0.{number}:7000");
         nodes(site).iter().any(|node| node["address"] == address && node["is_voter"] != true)
     });
-    let (other, number) = voter.expect("of four nodes three vote");
+    let (other, number) = voter.expect("only three of four nodes vote");
     let (voter, voters) = if other == "two" { ("three", 3) } else { ("two", 2) };
     site.stop(voter);
     site.stop(other);
@@ -84,14 +84,14 @@ fn drives_that_were_swapped_between_two_nodes_are_served_where_they_are() {
     std::fs::rename(&another, &one).unwrap();
     std::fs::rename(&aside, &another).unwrap();
     [voter, other].iter().for_each(|machine| site.start(machine));
-    // The disk that one of them misses is the other's only when that one has said so.
+    // A moved drive changes owner only when its new node has registered it.
     for number in [voters, number] {
         let address = format!("10.0.0.{number}:7000");
         wait_for(site, &address, "alive", |node| node["liveness"] == "alive" && node["drives"] == 2);
     }
 }
 
-/// Whether somebody read what was written last. Whoever did not was told nothing, and never what stood there before.
+/// Whether the read succeeded. A read may fail, but must never return a stale value.
 fn reads(answer: &Answer, last: &str) -> bool {
     match answer {
         Answer::Said(status, body) if status.is_success() => {
@@ -106,11 +106,11 @@ fn reads(answer: &Answer, last: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_was_replaced_while_it_slept_answers_nothing_old_and_comes_back_as_another_member() {
+async fn replaced_voter_serves_no_stale_reads_and_rejoins() {
     let home = tempfile::tempdir().unwrap();
     let mut site = Site::new(CAIRN, home.path());
     let site = &mut site;
-    // Four drives more than the three voters need, so that the fourth node can take a seat.
+    // The fourth node can replace a voter.
     site.form(&["one", "two", "three", "four"], DISKS, &[]);
     wait_for(site, "10.0.0.2:7000", "a voter", |node| node["is_voter"] == true);
     let before = wait_for(site, "10.0.0.2:7000", "a member", |node| node["member"].is_u64());
@@ -118,23 +118,23 @@ async fn a_voter_that_was_replaced_while_it_slept_answers_nothing_old_and_comes_
     let [awake, asleep] = [1, 2].map(|at| S3::new(&site.address(&format!("http://10.0.0.{at}:9000")), key.clone()));
     awake.make_bucket("films").await.ok();
     awake.put("films", "title", "before".into()).await.ok();
-    // It leads, and is the last to hear that it does not any more.
+    // Make it the leader, so that it still believes it leads when it resumes.
     let (lead, began) = (format!("cairn raft transfer {}", before["member"]), Instant::now());
     while !["one", "two", "three", "four"].iter().any(|machine| site.run(machine, &lead).1 == 0) {
-        assert!(began.elapsed() < PATIENCE, "nobody hands it the lead");
+        assert!(began.elapsed() < PATIENCE, "the leadership transfer failed");
     }
     site.signal("two", Signal::STOP);
-    wait_for(site, "10.0.0.4:7000", "a voter in its place", |node| node["is_voter"] == true);
-    // Its seat is gone once nobody waits for it any more.
+    wait_for(site, "10.0.0.4:7000", "the replacement voter", |node| node["is_voter"] == true);
+    // Wait until it is removed from the Raft membership.
     let began = Instant::now();
     while !nodes(site).iter().any(|node| node["id"] == before["id"] && !node["member"].is_u64()) {
         assert!(began.elapsed() < PATIENCE, "it is still a member: {:#?}", nodes(site));
         std::thread::sleep(Duration::from_millis(200));
     }
     while !awake.put("films", "title", "after".into()).await.happened() {
-        assert!(began.elapsed() < PATIENCE, "nothing can be written without it");
+        assert!(began.elapsed() < PATIENCE, "writes fail without the paused node");
     }
-    // Asked while it sleeps, so that these are the first things that it hears.
+    // Queue reads while it is paused, so that it handles them first on resuming.
     let ask = |_| {
         let s3 = asleep.clone();
         tokio::spawn(async move { s3.get("films", "title").await })
@@ -147,23 +147,23 @@ async fn a_voter_that_was_replaced_while_it_slept_answers_nothing_old_and_comes_
     }
     let began = Instant::now();
     while !reads(&asleep.get("films", "title").await, "after") {
-        assert!(began.elapsed() < PATIENCE, "it serves nobody");
+        assert!(began.elapsed() < PATIENCE, "the node does not serve");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let after = wait_for(site, "10.0.0.2:7000", "another member", |node| {
         node["liveness"] == "alive" && node["member"].as_u64() > before["member"].as_u64()
     });
-    // It is heard of again before it follows the log.
+    // It appears alive before it has caught up with the log.
     let began = Instant::now();
     while site.run("two", "cairn bucket ls").1 != 0 {
-        assert!(began.elapsed() < PATIENCE, "it serves nobody");
+        assert!(began.elapsed() < PATIENCE, "the node does not serve");
         std::thread::sleep(Duration::from_millis(200));
     }
-    assert_eq!(after["id"], before["id"], "it is the same node with the same drives");
+    assert_eq!(after["id"], before["id"], "the node id must not change");
 }
 
 #[test]
-fn a_clock_that_is_an_hour_off_is_named_and_dates_nothing() {
+fn doctor_reports_clock_skew() {
     let home = tempfile::tempdir().unwrap();
     let mut site = Site::new(CAIRN, home.path());
     let site = &mut site;
@@ -185,7 +185,7 @@ fn a_clock_that_is_an_hour_off_is_named_and_dates_nothing() {
     assert_eq!(said.matches("the clock of node").count(), 1, "{said}");
 }
 
-/// What `cairn raft status` says of the versions that entries are of.
+/// The cluster's state machine version.
 fn function(site: &mut Site) -> u64 {
     let (text, _) = site.run("one", "cairn raft status --json");
     serde_json::from_str::<Value>(&text)
@@ -194,14 +194,14 @@ fn function(site: &mut Site) -> u64 {
         .unwrap_or_default()
 }
 
-/// What came with a version of the state machine.
+/// A command that requires a newer state machine version.
 const ZONE: &str = "cairn zone set 10.0.0.3:7000 east";
 
-/// That version.
+/// The version that introduced it.
 const ZONE_SINCE: u8 = 7;
 
 #[test]
-fn an_earlier_release_holds_back_what_it_does_not_know_and_does_not_come_back_later() {
+fn old_release_blocks_new_features_and_cannot_rejoin_after_upgrade() {
     let (now, before) = (u64::from(cairn_state_machine::FUNCTION_VERSION), ZONE_SINCE - 1);
     let (earlier, home) = (["--state-machine-version", &before.to_string()], tempfile::tempdir().unwrap());
     let mut site = Site::new(CAIRN, home.path());
@@ -223,7 +223,7 @@ fn an_earlier_release_holds_back_what_it_does_not_know_and_does_not_come_back_la
         std::thread::sleep(Duration::from_millis(200));
     }
     site.must("one", ZONE);
-    // The release before cannot follow any more, and says so.
+    // The previous release can no longer apply the log, and must report that.
     site.stop("three");
     let said = site.start_refused_with("three", &earlier);
     assert!(said.contains(&format!("up to {before}")), "{said}");

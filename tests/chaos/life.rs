@@ -1,4 +1,5 @@
-//! The life of a cluster, as its page tells it: formed, joined, refused, lost. Real processes, started by the commands that a person types.
+//! The cluster lifecycle as documented in `docs/operations/cluster.md`: init, join, rejected joins and disaster
+//! recovery.
 
 use std::time::{Duration, Instant};
 
@@ -8,23 +9,23 @@ use cairn_node::config::credentials::Credentials;
 
 use crate::CAIRN;
 
-/// The page of a cluster: its life, and in the end how it is lost, which is told of machines of its own.
+/// Splits the page into normal operation and disaster recovery, which needs its own machines.
 fn page_of_a_cluster() -> (&'static str, &'static str) {
     let page = include_str!("../../docs/operations/cluster.md");
-    page.split_once("\n## Disaster\n").expect("it has an end")
+    page.split_once("\n## Disaster\n").expect("the page has a Disaster section")
 }
 
 #[test]
-fn the_page_of_a_cluster_is_true() {
+fn cluster_page_matches_real_output() {
     let home = tempfile::tempdir().unwrap();
-    // Long enough for a look at a machine that is silent and not given up.
+    // Long enough to observe an unreachable node before it is declared dead.
     page::run(&mut Site::new(CAIRN, home.path()).with_grace(12), page_of_a_cluster().0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_majority_that_is_gone_comes_back_with_its_disks_in_another_machine() {
+async fn lost_majority_is_recovered_from_its_disks() {
     let home = tempfile::tempdir().unwrap();
-    // Nobody is given up meanwhile: who carries disks takes longer than a test.
+    // No node may be declared dead while its disks are being moved.
     let mut site = Site::new(CAIRN, home.path()).with_grace(600);
     let (life, disaster) = page_of_a_cluster();
     page::run(&mut site, life.split("\n## Six machines\n").next().unwrap());
@@ -32,7 +33,7 @@ async fn a_majority_that_is_gone_comes_back_with_its_disks_in_another_machine() 
     let (s3, body) = (S3::new(&site.address("http://10.0.0.1:9000"), key), bytes::Bytes::from(vec![7; 3_000_000]));
     s3.make_bucket("films").await.ok();
     s3.put("films", "title", body.clone()).await.ok();
-    // They say farewell, so that it is known at once that they are away. What is left of them is their disks.
+    // A graceful stop makes the departure known immediately. Only the disks remain.
     for machine in ["two", "three"] {
         site.stop(machine);
         std::fs::remove_dir_all(site.path(machine, "/etc")).unwrap();
@@ -40,10 +41,10 @@ async fn a_majority_that_is_gone_comes_back_with_its_disks_in_another_machine() 
     page::run(&mut site, disaster);
     let began = Instant::now();
     loop {
-        // Until the first node has found the disks at their new address.
+        // Retry until the first node finds the disks at their new address.
         match s3.get("films", "title").await {
             Answer::Said(status, read) if status.is_success() => {
-                assert!(read == body, "other bytes");
+                assert!(read == body, "wrong content");
                 return;
             }
             answer => assert!(began.elapsed() < Duration::from_secs(60), "{answer:?}"),
@@ -53,7 +54,7 @@ async fn a_majority_that_is_gone_comes_back_with_its_disks_in_another_machine() 
 }
 
 #[test]
-fn what_does_not_belong_is_refused_before_anything_is_written() {
+fn invalid_init_and_join_fail_without_side_effects() {
     let home = tempfile::tempdir().unwrap();
     let mut site = Site::new(CAIRN, home.path());
     let site = &mut site;
@@ -68,10 +69,10 @@ fn what_does_not_belong_is_refused_before_anything_is_written() {
     site.refused("two", &join("/srv/disk-1"), &["10.0.0.1:7000", "refused"]);
     site.start("one");
 
-    // Tokens: cut short, and something else.
+    // A truncated token and an invalid one.
     site.refused("two", &join("/srv/disk-1").replace(&word, &word[..word.len() - 9]), &["incomplete"]);
     site.refused("two", &join("/srv/disk-1").replace(&word, "hunter2"), &["not a join token"]);
-    // Another cluster has another secret, and its drives are its own.
+    // The secret and the drives of another cluster.
     site.must("six", "cairn init /srv/disk-1 --listen 10.0.0.6:7000");
     let stranger = "--cluster /etc/cairn/cluster.json --seeds 10.0.0.1:7000";
     let copy = site.path("two", "/etc/cairn/cluster.json");
@@ -82,7 +83,7 @@ fn what_does_not_belong_is_refused_before_anything_is_written() {
     std::fs::rename(site.path("six", "/srv/disk-1"), site.path("two", "/srv/foreign")).unwrap();
     site.refused("two", &join("/srv/disk-1 /srv/foreign"), &["/srv/foreign", "belongs to"]);
     site.refused("two", "cairn init /srv/foreign --listen 10.0.0.2:7000", &["/srv/foreign", "an existing cluster"]);
-    // One directory under two names, and other people's files.
+    // One directory under two names, and a directory with foreign files.
     std::os::unix::fs::symlink("disk-1", site.path("two", "/srv/link")).unwrap();
     std::fs::create_dir(site.path("two", "/srv/disk-1")).unwrap();
     site.refused("two", &join("/srv/disk-1 /srv/link"), &["/srv/link", "the same directory"]);
@@ -90,16 +91,16 @@ fn what_does_not_belong_is_refused_before_anything_is_written() {
     std::fs::write(site.path("two", "/srv/photos/holiday.jpg"), b"mine").unwrap();
     site.refused("two", &join("/srv/photos"), &["/srv/photos", "holiday.jpg"]);
     site.refused("two", &join("/srv/disk-1").replace("10.0.0.2:7000", "0.0.0.0:7000"), &["listen", "0.0.0.0"]);
-    assert!(!site.path("two", "/etc/cairn/node.toml").exists(), "a refused command makes no node");
-    assert!(!site.path("two", "/srv/disk-1/drive.json").exists(), "and no drive");
+    assert!(!site.path("two", "/etc/cairn/node.toml").exists(), "a failed command must not create a node");
+    assert!(!site.path("two", "/srv/disk-1/drive.json").exists(), "a failed command must not format a drive");
 
-    // What is right is still taken.
+    // A valid join still works.
     site.must("two", &join("/srv/disk-1"));
     site.start("two");
     let nodes: serde_json::Value = serde_json::from_str(&site.must("two", "cairn node ls --json")).unwrap();
     assert_eq!(nodes.as_array().map(Vec::len), Some(2), "{nodes}");
 
-    // A drive of a node that is alive is no other node's, wherever it turns up.
+    // A copy of a live node's drive cannot join.
     let copied = format!("cp -r /srv/disk-1 '{}'", site.path("three", "/srv").display());
     std::fs::create_dir_all(site.path("three", "/srv")).unwrap();
     site.must("two", &copied);
@@ -108,7 +109,7 @@ fn what_does_not_belong_is_refused_before_anything_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_a_root_key_asks_the_administration() {
+async fn admin_api_requires_a_root_key() {
     let home = tempfile::tempdir().unwrap();
     let mut site = Site::new(CAIRN, home.path());
     site.must("one", "cairn init /srv/disk-1 --listen 10.0.0.1:7000");

@@ -1,5 +1,4 @@
-//! The log as people read it, and the ledger recomputed, on real processes: who did what is told, followed and kept across a
-//! kill; after chaos everything balances; what a drive has lost is found and named.
+//! `cairn log tail`, `cairn audit` and `cairn raft` against real processes, including after crashes and chunk loss.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -15,7 +14,7 @@ use rand::RngExt;
 use crate::CAIRN;
 use crate::workload::{BUCKET, Memory};
 
-/// How long a follower may take to print what was just written, on cores that others use too.
+/// Time allowed for `--follow` to print a new entry on a loaded machine.
 const PRINTED_WITHIN: Duration = Duration::from_secs(20);
 
 type Change = serde_json::Value;
@@ -32,7 +31,7 @@ fn audit(server: &Server, args: &[&str]) -> (serde_json::Value, i32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_log_says_who_changed_what_and_follows() {
+async fn log_tail_attributes_changes_and_follows() {
     let home = tempfile::tempdir().unwrap();
     let server = Launch::dev(CAIRN, &home.path().join("data")).start();
     let (s3, key) = (server.s3(), server.credentials().access_key);
@@ -40,7 +39,7 @@ async fn the_log_says_who_changed_what_and_follows() {
     s3.make_bucket("another").await.ok();
     s3.put(BUCKET, "small", Bytes::from_static(b"one")).await.ok();
     s3.put("another", "elsewhere", Bytes::from_static(b"two")).await.ok();
-    // Large enough for a stripe, and committed by a task of its own.
+    // Large enough for its own stripe, which a separate task commits.
     s3.put(BUCKET, "large", Bytes::from(vec![7; 3 << 20])).await.ok();
     let twice = s3.request("PUT", &format!("/{BUCKET}/small"), "", &[("if-none-match", "*")], Bytes::new()).await;
     assert_eq!(twice.status(), Some(412));
@@ -70,7 +69,7 @@ async fn the_log_says_who_changed_what_and_follows() {
     assert!(indexes.is_sorted() && indexes[0] == 0, "{indexes:?}");
     assert!(all.iter().any(|change| change["operation"] == "RegisterSession" && change["access_key"].is_null()));
 
-    // A follower hears of what comes, and of nothing else.
+    // `--follow` prints new entries for the selected bucket only.
     let mut follower = Command::new(CAIRN);
     follower.args(["log", "tail", "--follow", "--json", "--bucket", "another"]).arg("--dir").arg(server.dir());
     let mut follower = follower.stdout(Stdio::piped()).spawn().unwrap();
@@ -82,17 +81,17 @@ async fn the_log_says_who_changed_what_and_follows() {
         serde_json::from_str::<Change>(&line).unwrap()
     };
     assert_eq!(next("the bucket")["operation"], "CreateBucket");
-    assert_eq!(next("what was there")["object"], "elsewhere");
+    assert_eq!(next("the existing object")["object"], "elsewhere");
     s3.put(BUCKET, "not for it", Bytes::from_static(b"x")).await.ok();
     s3.put("another", "new", Bytes::from_static(b"x")).await.ok();
-    assert_eq!(next("what is new")["object"], "new");
+    assert_eq!(next("the new object")["object"], "new");
     follower.kill().unwrap();
     follower.wait().unwrap();
 
-    // It is the log that says so: a kill changes nothing of it.
+    // The output comes from the log, so it survives a crash.
     let server = server.kill().start();
     let again = changes(&server, &["--from", "0", "--bucket", BUCKET]);
-    // What a session did is known for as long as it lives, and this one has ended.
+    // A session's role is known only while the session is alive.
     let lasting = |mut change: Change| {
         change["role"].take();
         change
@@ -102,7 +101,7 @@ async fn the_log_says_who_changed_what_and_follows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_ledger_balances_after_kills_and_what_drives_have_lost_is_named() {
+async fn audit_passes_after_crashes_and_reports_missing_chunks() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
     let mut generator = Seed::take("audits").generator();
@@ -125,7 +124,7 @@ async fn the_ledger_balances_after_kills_and_what_drives_have_lost_is_named() {
     let server = launch.start();
     memory.verify(&server.s3()).await;
     server.wait_until_redundant(Duration::from_secs(60));
-    // While others write, too: an audit is of one index.
+    // An audit reads one log index, so concurrent writes must not affect it.
     let s3 = server.s3();
     let audited = tokio::task::spawn_blocking({
         let server = std::sync::Arc::new(server);
@@ -144,7 +143,7 @@ async fn the_ledger_balances_after_kills_and_what_drives_have_lost_is_named() {
     assert_eq!(bucket["name"], BUCKET);
     assert_eq!(bucket["objects"].as_u64(), Some(memory.acknowledged() as u64), "exactly what was acknowledged");
 
-    // Three of six drives lose what they hold of a large object: it cannot be rebuilt, so the audit finds it gone.
+    // Three of six drives lose their chunks. The object cannot be rebuilt, so the audit must report it.
     s3.put(BUCKET, "large", seed::bytes(&mut generator, 8 << 20)).await.ok();
     let server = std::sync::Arc::into_inner(server).unwrap();
     let (launch, _) = server.stop();
@@ -161,12 +160,12 @@ async fn the_ledger_balances_after_kills_and_what_drives_have_lost_is_named() {
     assert_eq!(short, 3, "{report:#}");
     let named = report["mismatches"].as_array().unwrap();
     assert!(named.iter().any(|imbalance| imbalance["subject"].as_str().is_some_and(|of| of.starts_with("chunk "))));
-    // The rows are as they were.
+    // The rows alone are still consistent.
     assert_eq!(audit(&server, &[]).1, 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_lead_is_handed_over_and_the_ledger_of_a_cluster_balances() {
+async fn leadership_transfer_keeps_the_cluster_consistent() {
     let home = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(CAIRN, &home.path().join("data"), 3);
     let mut generator = Seed::take("a cluster's audit").generator();
@@ -182,7 +181,7 @@ async fn the_lead_is_handed_over_and_the_ledger_of_a_cluster_balances() {
     let (text, code) = cluster.ask(&["raft", "status", "--json"]);
     assert_eq!(code, 0, "{text}");
     let status = members(&text);
-    assert_eq!(status["leader"], status["member"], "the leader is found and asked: {status:#}");
+    assert_eq!(status["leader"], status["member"], "the request must reach the leader: {status:#}");
     let voters: Vec<u64> =
         status["members"].as_array().unwrap().iter().map(|m| m["member"].as_u64().unwrap()).collect();
     assert_eq!(voters.len(), 3);
@@ -191,8 +190,8 @@ async fn the_lead_is_handed_over_and_the_ledger_of_a_cluster_balances() {
     assert_eq!(code, 0, "{text}");
     assert_eq!(members(&text)["leader"].as_u64(), Some(to));
     let (_, code) = cluster.ask(&["raft", "transfer", "424242"]);
-    assert_eq!(code, 1, "nobody has this id");
-    // Nobody could take its seat, so it keeps it; and who votes is given no second vote.
+    assert_eq!(code, 1, "no member has this id");
+    // Removal fails because no replacement exists. Adding an existing voter is a no-op.
     for (command, expected) in [("remove", 1), ("add", 0)] {
         let (text, code) = cluster.ask(&["raft", command, &to.to_string()]);
         assert_eq!(code, expected, "{command}: {text}");
@@ -200,7 +199,7 @@ async fn the_lead_is_handed_over_and_the_ledger_of_a_cluster_balances() {
     memory.write_through(&through, &mut generator, 6, 10).await;
     let (text, code) = cluster.ask(&["audit", "--physical", "--json"]);
     assert_eq!(code, 0, "{text}");
-    // Any node answers for the log, and says whose request it was, whichever node took it.
+    // Any node reports the access key of every request, whichever gateway received it.
     let (text, code) = cluster.ask(&["log", "tail", "--from", "0", "--json", "--bucket", BUCKET]);
     assert_eq!(code, 0, "{text}");
     let lines: Vec<Change> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();

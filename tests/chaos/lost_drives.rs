@@ -1,4 +1,4 @@
-//! Any two of the six drive directories deleted between a stop and a start.
+//! Drives that are lost or unreadable between a stop and the next start.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,7 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use crate::workload::{BUCKET, Memory};
 use crate::{CAIRN, long};
 
-/// Within this time `cairn status` must show full redundancy again.
+/// Time allowed to restore full redundancy.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn drive(dir: &Path, number: usize) -> std::path::PathBuf {
@@ -19,7 +19,7 @@ fn drive(dir: &Path, number: usize) -> std::path::PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_two_of_six_drives_may_be_deleted() {
+async fn any_two_of_six_drives_can_be_lost() {
     let mut generator = Seed::take("two of six drives").generator();
     let mut pairs: Vec<(usize, usize)> = (1..=6).flat_map(|a| (a + 1..=6).map(move |b| (a, b))).collect();
     pairs.shuffle(&mut generator);
@@ -36,7 +36,7 @@ async fn any_two_of_six_drives_may_be_deleted() {
             server.s3().make_bucket(BUCKET).await.ok();
         }
         memory.write(&server.s3(), &mut generator, 4, 40).await;
-        // Stopped politely and killed in turn: neither may need what lay on the two drives.
+        // Alternate between a graceful stop and SIGKILL.
         launch = if round % 2 == 0 { server.stop().0 } else { server.kill() };
         fs::remove_dir_all(drive(&dir, a)).unwrap();
         fs::remove_dir_all(drive(&dir, b)).unwrap();
@@ -47,13 +47,13 @@ async fn any_two_of_six_drives_may_be_deleted() {
         memory.verify(&server.s3()).await;
         launch = server.stop().0;
     }
-    // What was rebuilt stands by itself: two other drives may go now.
+    // The rebuilt data survives another restart.
     let server = launch.start();
     memory.verify(&server.s3()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_missing_drives_are_refused_by_name_and_nothing_changes() {
+async fn three_missing_drives_fail_startup_without_changes() {
     let mut generator = Seed::take("three of six drives").generator();
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
@@ -72,7 +72,7 @@ async fn three_missing_drives_are_refused_by_name_and_nothing_changes() {
     assert!(!status.success());
     for &number in &numbers {
         assert!(said.contains(&format!("drive-{number}")), "{said}");
-        assert!(!drive(&dir, number).exists(), "a refused start makes no directory");
+        assert!(!drive(&dir, number).exists(), "a failed start must not create directories");
         fs::rename(home.path().join(number.to_string()), drive(&dir, number)).unwrap();
     }
     let server = launch.start();
@@ -81,7 +81,7 @@ async fn three_missing_drives_are_refused_by_name_and_nothing_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rebuilt_machine_survives_the_loss_of_what_it_was_rebuilt_from() {
+async fn data_survives_successive_loss_of_all_original_drives() {
     let mut generator = Seed::take("two drives after two drives").generator();
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
@@ -91,7 +91,7 @@ async fn a_rebuilt_machine_survives_the_loss_of_what_it_was_rebuilt_from() {
     server.s3().make_bucket(BUCKET).await.ok();
     memory.write(&server.s3(), &mut generator, 4, 40).await;
     launch = server.stop().0;
-    // Every drive is lost once, two at a time: in the end nothing of the first six is left.
+    // Lose every drive once, two at a time.
     for pair in [(1, 2), (3, 4), (5, 6)] {
         fs::remove_dir_all(drive(&dir, pair.0)).unwrap();
         fs::remove_dir_all(drive(&dir, pair.1)).unwrap();
@@ -103,9 +103,8 @@ async fn a_rebuilt_machine_survives_the_loss_of_what_it_was_rebuilt_from() {
     assert!(memory.acknowledged() > 0);
 }
 
-/// What a failing disk, or a hand that copied the wrong file, makes of one drive is that drive's affair.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drive_whose_chunks_cannot_be_opened_does_not_stop_the_others() {
+async fn unopenable_chunk_store_affects_only_its_drive() {
     let mut generator = Seed::take("a drive that cannot be opened").generator();
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
@@ -115,7 +114,7 @@ async fn a_drive_whose_chunks_cannot_be_opened_does_not_stop_the_others() {
     server.s3().make_bucket(BUCKET).await.ok();
     memory.write(&server.s3(), &mut generator, 4, 40).await;
     launch = server.stop().0;
-    // A segment of the operation log among the chunks: another owner's, which a journal refuses to open.
+    // Put a log segment among the chunks. The journal rejects it because it has another owner.
     let chunks = drive(&dir, 2).join("chunks");
     let aside = home.path().join("aside");
     fs::rename(&chunks, &aside).unwrap();
@@ -130,7 +129,7 @@ async fn a_drive_whose_chunks_cannot_be_opened_does_not_stop_the_others() {
     assert!(said.contains("drive-2") && said.contains("cannot be opened"), "{said}");
     launch = server.stop().0;
 
-    // Put right by hand, it is as if nothing had been.
+    // After a manual fix, the drive works again.
     fs::remove_dir_all(&chunks).unwrap();
     fs::rename(&aside, &chunks).unwrap();
     let server = launch.start();
@@ -138,9 +137,9 @@ async fn a_drive_whose_chunks_cannot_be_opened_does_not_stop_the_others() {
     server.wait_until_redundant(PATIENCE);
 }
 
-/// A disk that answers every question with an error, at the two moments at which a start asks: who it is, and for its lock.
+/// Covers both reads at startup: the drive's identity file and its lock file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drive_that_does_not_answer_is_gone_without_and_not_written_off() {
+async fn unreadable_drive_is_skipped_but_not_declared_lost() {
     let mut generator = Seed::take("a drive that does not answer").generator();
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
@@ -150,7 +149,7 @@ async fn a_drive_that_does_not_answer_is_gone_without_and_not_written_off() {
     server.s3().make_bucket(BUCKET).await.ok();
     memory.write(&server.s3(), &mut generator, 4, 40).await;
     launch = server.stop().0;
-    // Nothing that a test may do makes a healthy disk fail, but a directory where a file should be cannot be read either.
+    // A test cannot make a real disk fail, so replace the file with a directory to cause a read error.
     let aside = |file: &str| {
         let path = dir.join(file);
         fs::rename(&path, home.path().join("aside")).unwrap();

@@ -1,4 +1,5 @@
-//! A drive that says it has stored what it has not: what is rebuilt or packed onto it does not read back, and goes elsewhere.
+//! A drive that acknowledges writes but loses them. Rebuilding and packing must detect this by reading back, and use
+//! another drive.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,30 +13,29 @@ use serde_json::Value;
 use crate::CAIRN;
 use crate::workload::BUCKET;
 
-/// How long it may take until all is well.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// So many that the drive is chosen for some of what is rebuilt.
+/// Enough that the faulty drive is chosen for some rebuilds.
 const OBJECTS: usize = 200;
 
-/// So many small ones that they fill a stripe, and so small that each stands in the metadata until then.
+/// Small enough to be stored inline, and enough to fill a stripe.
 const SMALL_OBJECTS: usize = 150;
 const SMALL_BYTES: usize = 60_000;
 
 async fn verify(s3: &S3, objects: &BTreeMap<String, Bytes>) {
     for (key, body) in objects {
-        assert!(s3.get(BUCKET, key).await.ok() == *body, "{key} does not read as it was written");
+        assert!(s3.get(BUCKET, key).await.ok() == *body, "{key} has the wrong content");
     }
 }
 
-/// Somebody has asked the drive for what it was to have, and says so.
+/// Checks that repair reported a failed read-back.
 fn must_be_found_out(repair: &Value) {
     let found_out = repair["last_failure"].as_str().is_some_and(|why| why.contains("does not read back"));
     assert!(found_out && repair["failures"].as_u64() > Some(0), "{repair:#}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_that_is_rebuilt_is_left_to_a_drive_that_lies() {
+async fn rebuild_detects_lost_writes() {
     let mut generator = Seed::take("a drive that lies").generator();
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
@@ -50,7 +50,7 @@ async fn nothing_that_is_rebuilt_is_left_to_a_drive_that_lies() {
         objects.insert(key, body);
     }
     server.wait_until_redundant(PATIENCE);
-    // Nothing is to be rebuilt before the drive begins to lie.
+    // Prevent rebuilds until the fault is enabled.
     assert_eq!(server.ask(&["repair", "pause"]).1, 0);
     server.stop();
     fs::remove_dir_all(dir.join("drive-3")).unwrap();
@@ -65,14 +65,14 @@ async fn nothing_that_is_rebuilt_is_left_to_a_drive_that_lies() {
     assert_eq!(code, 0, "{audit}");
     server.stop();
 
-    // What it had before it still has, and nothing that was lost is missed.
+    // The drive's earlier chunks are intact, and none of the lost writes is referenced.
     let server = launch.start();
     server.wait_until_redundant(PATIENCE);
     verify(&server.s3(), &objects).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_that_is_packed_is_left_to_a_drive_that_lies() {
+async fn packing_detects_lost_writes() {
     let mut generator = Seed::take("packing onto a drive that lies").generator();
     let home = tempfile::tempdir().unwrap();
     let launch = Launch::dev(CAIRN, &home.path().join("data"));
@@ -80,7 +80,7 @@ async fn nothing_that_is_packed_is_left_to_a_drive_that_lies() {
     server.s3().make_bucket(BUCKET).await.ok();
     server.stop();
 
-    // One of six, and 4+2 takes them all: no stripe is made without asking it.
+    // 4+2 uses all six drives, so every stripe involves the faulty one.
     let server = launch.clone().args(&["--lose-writes-on", "drive-6"]).start();
     let s3 = server.s3();
     let mut objects = BTreeMap::new();
@@ -99,7 +99,7 @@ async fn nothing_that_is_packed_is_left_to_a_drive_that_lies() {
         assert!(began.elapsed() < PATIENCE, "nothing is packed: {status:#}");
         std::thread::sleep(Duration::from_millis(200));
     }
-    // What had been left to it could go nowhere else, and would be missed for as long as it lies.
+    // A chunk assigned to the faulty drive could not be rebuilt elsewhere, and would keep the stripe degraded.
     server.wait_until_redundant(PATIENCE);
     verify(&s3, &objects).await;
     let (audit, code) = server.ask(&["audit", "--physical"]);

@@ -1,6 +1,6 @@
-//! Real processes, alone and in a cluster, killed and robbed of their drives. What was acknowledged must be there, byte for byte.
+//! Chaos tests: real servers and clusters with crashes and drive failures. Every acknowledged write must survive.
 
-#![allow(clippy::unwrap_used, reason = "a test says what it expects by failing")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod balancer;
 mod cluster;
@@ -35,15 +35,14 @@ mod versions;
 mod voters;
 mod workload;
 
-/// The program under test.
 const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");
 
-/// Whether the long mode was asked for.
+/// Whether `CAIRN_LONG=1` is set.
 fn long() -> bool {
     std::env::var_os("CAIRN_LONG").is_some_and(|value| value == "1")
 }
 
-/// Removes the directory of a disk under a running server, which may make a file in it just then.
+/// Removes a drive directory under a running server. Retries, because the server may create files concurrently.
 fn destroy(disk: impl AsRef<std::path::Path>) {
     while let Err(error) = std::fs::remove_dir_all(&disk) {
         assert_eq!(error.kind(), std::io::ErrorKind::DirectoryNotEmpty, "{error}");

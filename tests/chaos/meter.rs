@@ -1,5 +1,5 @@
-//! The meter, beside what the drives say themselves: for every stripe each drive is asked for its chunk, at every step from two lost drives
-//! to none, of a drive that is drained, and of a bucket that is written anew.
+//! Compares the redundancy status with the chunks actually on the drives, at every step of a rebuild, a drain and a
+//! profile change.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,19 +19,18 @@ use crate::workload::BUCKET;
 
 const STATUS_PATH: &str = "/.cairn/v1/status";
 
-/// How long each step may take.
 const PATIENCE: Duration = Duration::from_secs(90);
 
 const OBJECTS: usize = 48;
 
-/// How many steps must have been seen before all is whole again: between them the rebuild is held.
+/// The minimum number of intermediate states to check. The rebuild is paused at each.
 const STEPS_MIN: usize = 4;
 
 async fn asked(s3: &S3, path: &str, query: &str) -> Value {
     serde_json::from_slice(&s3.request("GET", path, query, &[], Bytes::new()).await.ok()).unwrap()
 }
 
-/// A server with objects that fill stripes.
+/// Starts a server and writes objects large enough for stripes.
 async fn filled(launch: &Launch, generator: &mut StdRng) -> Server {
     let server = launch.start();
     let s3 = server.s3();
@@ -43,7 +42,7 @@ async fn filled(launch: &Launch, generator: &mut StdRng) -> Server {
     server
 }
 
-/// Every stripe that the objects lie in, and what each drive says of its chunk.
+/// All stripes of the objects, with the presence of each chunk on its drive.
 async fn stripes(s3: &S3) -> BTreeMap<String, Stripe> {
     let mut stripes = BTreeMap::new();
     for number in 0..OBJECTS {
@@ -56,7 +55,7 @@ async fn stripes(s3: &S3) -> BTreeMap<String, Stripe> {
     stripes
 }
 
-/// Each stripe by how many losses it survives: as many as it has chunks beyond k that their drives have.
+/// The margin of each stripe: the number of present chunks minus k.
 async fn by_drives(s3: &S3) -> BTreeMap<String, usize> {
     let margin = |stripe: &Stripe| {
         let geometry: Geometry = stripe.geometry.parse().unwrap();
@@ -71,7 +70,7 @@ fn counted(margins: &BTreeMap<String, usize>) -> BTreeMap<String, u64> {
     counts
 }
 
-/// What the meter says by a count that began after this was called. Where repair is paused, what was begun before has ended by then.
+/// The status from a scan that started after this call. If repair is paused, work in flight has finished by then.
 async fn counted_anew(server: &Server, s3: &S3) -> Value {
     assert_eq!(server.ask(&["repair", "run"]).1, 0);
     let audit: Value = serde_json::from_str(&server.ask(&["audit", "--json"]).0).unwrap();
@@ -81,18 +80,18 @@ async fn counted_anew(server: &Server, s3: &S3) -> Value {
         if status["data"]["as_of_index"].as_u64() >= audit["index"].as_u64() {
             return status;
         }
-        assert!(began.elapsed() < PATIENCE, "nothing is counted: {status:#}");
+        assert!(began.elapsed() < PATIENCE, "no scan completed: {status:#}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
-/// What the meter says, and what the drives say, once nothing moves any more.
+/// Compares the status with the drives once they are stable. Returns the stripe counts by margin.
 async fn compare(server: &Server, s3: &S3) -> BTreeMap<String, u64> {
     loop {
         let before = by_drives(s3).await;
         let status = counted_anew(server, s3).await;
         if before != by_drives(s3).await {
-            // What was begun before the pause has ended only now.
+            // Work that started before the pause has only just finished.
             continue;
         }
         let (data, found) = (&status["data"], counted(&before));
@@ -107,7 +106,7 @@ async fn compare(server: &Server, s3: &S3) -> BTreeMap<String, u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_meter_says_what_the_drives_say_at_every_step_of_a_rebuild() {
+async fn status_matches_drives_during_rebuild() {
     let mut generator = Seed::take("a meter").generator();
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
@@ -117,7 +116,7 @@ async fn the_meter_says_what_the_drives_say_at_every_step_of_a_rebuild() {
     assert_eq!(compare(&server, &s3).await.keys().collect::<Vec<_>>(), ["2"]);
     assert_eq!(server.ask(&["repair", "pause"]).1, 0);
     assert_eq!(server.ask(&["repair", "throttle", "--bytes-per-second", "512KiB"]).1, 0);
-    // The two that one stripe does without, so that this one stays whole: of eight drives and six chunks few stripes miss a given pair.
+    // Remove the two drives that one stripe does not use, so that at least one stripe stays intact.
     let whole = stripes(&s3).await.into_values().next().unwrap();
     server.stop();
     let mut lost = 0;
@@ -137,13 +136,13 @@ async fn the_meter_says_what_the_drives_say_at_every_step_of_a_rebuild() {
         let found = compare(&server, &s3).await;
         eprintln!("step {steps}: stripes by margin: {found:?}");
         if steps == 0 {
-            assert_eq!(found.len(), 3, "some have lost two chunks, some one, some none");
+            assert_eq!(found.len(), 3, "expected stripes with zero, one and two lost chunks");
         }
         if found.keys().all(|margin| margin == "2") {
             break;
         }
         steps += 1;
-        assert!(began.elapsed() < PATIENCE * 2, "it is never whole");
+        assert!(began.elapsed() < PATIENCE * 2, "the rebuild did not finish");
         let rebuilt = async || asked(&s3, STATUS_PATH, "").await["repair"]["chunks_rebuilt"].as_u64().unwrap();
         let before = rebuilt().await;
         assert_eq!(server.ask(&["repair", "resume"]).1, 0);
@@ -153,30 +152,30 @@ async fn the_meter_says_what_the_drives_say_at_every_step_of_a_rebuild() {
         }
         assert_eq!(server.ask(&["repair", "pause"]).1, 0);
     }
-    assert!(steps >= STEPS_MIN, "it was looked at {steps} times only");
+    assert!(steps >= STEPS_MIN, "only {steps} intermediate states were checked");
     let (audit, code) = server.ask(&["audit", "--physical"]);
     assert_eq!(code, 0, "{audit}");
 }
 
-/// Lets repair go on until something is so, and halts it again.
+/// Resumes repair until the condition holds, then pauses it.
 async fn go_on_until(server: &Server, s3: &S3, holds: impl AsyncFn() -> bool) {
     assert_eq!(server.ask(&["repair", "resume"]).1, 0);
     let began = Instant::now();
     while !holds().await {
-        assert!(began.elapsed() < PATIENCE, "nothing moves: {}", server.ask(&["repair", "status"]).0);
+        assert!(began.elapsed() < PATIENCE, "no progress: {}", server.ask(&["repair", "status"]).0);
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     assert_eq!(server.ask(&["repair", "pause"]).1, 0);
     counted_anew(server, s3).await;
 }
 
-/// The meter and the drives agree, and nothing is less safe than promised.
+/// Checks that the status matches the drives and that no stripe is degraded.
 async fn must_be_safe(server: &Server, s3: &S3) {
     assert_eq!(compare(server, s3).await.keys().collect::<Vec<_>>(), ["2"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_meter_says_what_the_drives_say_at_every_step_of_a_drain() {
+async fn status_matches_drives_during_drain() {
     let mut generator = Seed::take("a meter of a drain").generator();
     let home = tempfile::tempdir().unwrap();
     let launch = Launch::dev(CAIRN, &home.path().join("data")).args(&["--drives", "8"]);
@@ -202,7 +201,7 @@ async fn the_meter_says_what_the_drives_say_at_every_step_of_a_drain() {
         steps += 1;
         go_on_until(&server, &s3, async || left().await <= now.saturating_sub(6)).await;
     }
-    assert!(steps > 1, "it was empty at once");
+    assert!(steps > 1, "the drain finished in one step");
     let began = Instant::now();
     let is_drive = |status: &Value| {
         status["drives"]
@@ -220,13 +219,13 @@ async fn the_meter_says_what_the_drives_say_at_every_step_of_a_drain() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_meter_says_what_the_drives_say_while_a_bucket_is_written_anew() {
+async fn status_matches_drives_during_profile_change() {
     let mut generator = Seed::take("a meter of another profile").generator();
     let home = tempfile::tempdir().unwrap();
     let server = filled(&Launch::dev(CAIRN, &home.path().join("data")), &mut generator).await;
     let s3 = server.s3();
     assert_eq!(server.ask(&["profile", "add", "NARROW", "2+2"]).1, 0);
-    // Some MiB are written together, and then nothing for some seconds.
+    // At this rate, batches of a few MiB are separated by pauses of a few seconds.
     assert_eq!(server.ask(&["repair", "throttle", "--bytes-per-second", "4MiB"]).1, 0);
     assert_eq!(server.ask(&["profile", "apply", BUCKET, "NARROW", "--yes"]).1, 0);
     let anew = async || {
@@ -239,10 +238,10 @@ async fn the_meter_says_what_the_drives_say_while_a_bucket_is_written_anew() {
         go_on_until(&server, &s3, async || anew().await > before).await;
         must_be_safe(&server, &s3).await;
         before = anew().await;
-        eprintln!("{before} of {OBJECTS} objects are written anew");
+        eprintln!("{before} of {OBJECTS} objects are re-encoded");
         steps += 1;
     }
-    assert!(steps > 1, "nobody looked in the midst of it");
+    assert!(steps > 1, "no intermediate state was checked");
     let (audit, code) = server.ask(&["audit", "--physical"]);
     assert_eq!(code, 0, "{audit}");
 }

@@ -1,5 +1,5 @@
-//! `cairn server`: real directories in any order and anywhere, killed under load, robbed of two of six and of everything
-//! beside the drives; and what it refuses.
+//! `cairn server`: crashes, lost and renamed drives, a lost state directory, drive replacement, and invalid
+//! configurations.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,14 +15,14 @@ use rand::seq::SliceRandom;
 use crate::workload::{BUCKET, Memory};
 use crate::{CAIRN, destroy, long};
 
-/// Within this time `cairn status` must show full redundancy again.
+/// Time allowed to restore full redundancy.
 const PATIENCE: Duration = Duration::from_secs(90);
 
 fn disks(home: &Path, numbers: std::ops::RangeInclusive<usize>) -> Vec<PathBuf> {
     numbers.map(|number| home.join(format!("disk-{number}"))).collect()
 }
 
-/// The keys of the bucket, as one page lists them.
+/// The first page of the bucket's keys.
 async fn listed(s3: &S3) -> Vec<String> {
     let query = "list-type=2&max-keys=1000";
     let page = s3.request("GET", &format!("/{BUCKET}"), query, &[], Bytes::new()).await.ok();
@@ -30,20 +30,20 @@ async fn listed(s3: &S3) -> Vec<String> {
     page.split("<Key>").skip(1).map(|rest| rest.split("</Key>").next().unwrap().to_owned()).collect()
 }
 
-/// Runs a command that must succeed; what it printed.
+/// Runs a command that must succeed, and returns its output.
 fn done(server: &Server, args: &[&str]) -> String {
     let (said, code) = server.ask(args);
     assert_eq!(code, 0, "{args:?}: {said}");
     said
 }
 
-/// What a command printed, whatever came of it.
+/// Runs a command and ignores its exit code.
 fn done_or_not(server: &Server, args: &[&str]) -> String {
     server.ask(args).0
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_two_of_six_disks_and_all_beside_them_may_go() {
+async fn server_survives_loss_of_two_disks_and_its_state_directory() {
     let mut generator = Seed::take("two of six disks").generator();
     let mut pairs: Vec<(usize, usize)> = (0..6).flat_map(|a| (a + 1..6).map(move |b| (a, b))).collect();
     pairs.shuffle(&mut generator);
@@ -69,7 +69,7 @@ async fn any_two_of_six_disks_and_all_beside_them_may_go() {
         memory.write(&s3, &mut generator, 8, 10_000).await;
         killer.await.unwrap();
 
-        // Two drives and everything that is not a drive; the others under other names, in another order.
+        // Delete two drives and the state directory. Rename and shuffle the other drives.
         fs::remove_dir_all(&state).unwrap();
         let mut left = Vec::new();
         for (position, path) in drives.drain(..).enumerate() {
@@ -87,9 +87,9 @@ async fn any_two_of_six_disks_and_all_beside_them_may_go() {
         memory.verify(&server.s3()).await;
         assert_eq!(listed(&server.s3()).await, memory.keys());
         let (_, code) = server.ask(&["status"]);
-        assert_eq!(code, 3, "two drives are missing, and it is said");
+        assert_eq!(code, 3, "status must report the missing drives");
 
-        // A person says whose places the fresh ones take.
+        // The operator names the drive that each new one replaces.
         let status: serde_json::Value = serde_json::from_str(&server.ask(&["status", "--json"]).0).unwrap();
         let away = status["drives"].as_array().unwrap().iter().filter(|drive| drive["problem"].is_string());
         let away: Vec<String> = away.map(|drive| drive["id"].as_str().unwrap().to_owned()).collect();
@@ -102,7 +102,7 @@ async fn any_two_of_six_disks_and_all_beside_them_may_go() {
             assert!(said.contains(old.as_str()), "{said}");
             left.push(fresh);
         }
-        // Data and log lie on the fresh ones without a start.
+        // Data and log move to the new drives without a restart.
         let took = server.wait_until_redundant(PATIENCE);
         eprintln!("places {a} and {b}: fully redundant after {took:?}, {} objects", memory.acknowledged());
         let status: serde_json::Value = serde_json::from_str(&server.ask(&["status", "--json"]).0).unwrap();
@@ -113,11 +113,11 @@ async fn any_two_of_six_disks_and_all_beside_them_may_go() {
         server.kill();
         drives = left;
     }
-    assert!(memory.acknowledged() > 20, "the test wrote too little to mean anything");
+    assert!(memory.acknowledged() > 20, "too few writes for a meaningful check");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fresh_disk_takes_a_place_while_clients_write() {
+async fn drive_is_replaced_under_load() {
     let mut generator = Seed::take("a fresh disk").generator();
     let home = tempfile::tempdir().unwrap();
     let state = home.path().join("state");
@@ -128,21 +128,21 @@ async fn a_fresh_disk_takes_a_place_while_clients_write() {
     memory.write(&server.s3(), &mut generator, 4, 30).await;
     let fresh = home.path().join("disk-7");
     let refused = server.ask(&["drive", "replace", "disk-3", fresh.to_str().unwrap()]);
-    assert_ne!(refused.1, 0, "a drive that is well is not given up");
+    assert_ne!(refused.1, 0, "a healthy drive must not be replaced");
     server.stop();
 
-    // It vanishes under the running server, which syncs to files without a name from then on, and says so in a moment.
+    // The server keeps syncing to unlinked files, and must detect that shortly.
     let server = Launch::server(CAIRN, &state, &drives).start();
     destroy(&drives[2]);
     let begun = std::time::Instant::now();
     while !done_or_not(&server, &["status"]).contains("disk-3: does not accept writes") {
-        assert!(begun.elapsed() < Duration::from_secs(20), "it is not noticed");
+        assert!(begun.elapsed() < Duration::from_secs(20), "the missing drive was not detected");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     server.stop();
     let server = Launch::server(CAIRN, &state, &drives).start();
     let refused = server.ask(&["drive", "replace", "disk-3", fresh.to_str().unwrap()]);
-    assert_ne!(refused.1, 0, "a directory that is not there may be a disk that is not mounted");
+    assert_ne!(refused.1, 0, "a missing directory may be an unmounted disk");
     fs::create_dir(&fresh).unwrap();
     let s3 = server.s3();
     let writes = memory.write(&s3, &mut generator, 4, 30);
@@ -167,19 +167,19 @@ async fn a_fresh_disk_takes_a_place_while_clients_write() {
     server.wait_until_redundant(PATIENCE);
     memory.verify(&server.s3()).await;
     let (said, code) = server.ask(&["doctor"]);
-    assert_eq!(code, 0, "advice is no failure: {said}");
+    assert_eq!(code, 0, "advice must not fail the command: {said}");
     assert!(said.contains("share one device"), "{said}");
 }
 
-/// One line, a non-zero exit code, and the words that say what is wrong.
+/// Checks that startup fails with a one-line error containing `words`, and returns that line.
 fn refused(launch: &Launch, words: &[&str]) -> String {
     let (status, said) = launch.start_refused();
-    assert!(!status.success(), "it started");
+    assert!(!status.success(), "the server started");
     for word in words {
         assert!(said.contains(word), "{word:?} is missing in: {said}");
     }
     let lines: Vec<&str> = said.lines().filter(|line| line.starts_with("cairn: ")).collect();
-    assert_eq!(lines.len(), 1, "one line says it: {said}");
+    assert_eq!(lines.len(), 1, "expected one error line: {said}");
     lines[0].to_owned()
 }
 
@@ -188,13 +188,13 @@ fn copied(from: &Path, to: &Path) {
 }
 
 #[test]
-fn what_is_not_this_machines_is_refused_in_one_line() {
+fn invalid_drives_fail_startup_with_one_line() {
     let home = tempfile::tempdir().unwrap();
     let at = |name: &str| home.path().join(name);
     let drives = disks(home.path(), 1..=4);
     let server = |drives: &[PathBuf]| Launch::server(CAIRN, &at("state"), drives);
     refused(&server(&drives), &["disk-1", "--form"]);
-    assert!(!drives[0].exists(), "a refused start makes no directory");
+    assert!(!drives[0].exists(), "a failed start must not create directories");
     server(&drives).args(&["--form"]).start().stop();
     refused(&server(&drives).args(&["--form"]), &["without --form"]);
 
@@ -219,7 +219,7 @@ fn what_is_not_this_machines_is_refused_in_one_line() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn too_many_missing_disks_are_named_with_what_going_on_would_cost() {
+async fn starting_without_log_quorum_requires_accept_loss() {
     let mut generator = Seed::take("three of six disks").generator();
     let home = tempfile::tempdir().unwrap();
     let state = home.path().join("state");
@@ -232,11 +232,11 @@ async fn too_many_missing_disks_are_named_with_what_going_on_would_cost() {
     let said = refused(&Launch::server(CAIRN, &state, &drives[..3]), &["missing", "--accept-loss", "lost"]);
     let names = said.split("--without ").nth(1).unwrap().split(' ').next().unwrap().to_owned();
     assert_eq!(names.split(',').count(), 3, "{said}");
-    // Nothing was changed: with all of them it goes on.
+    // The failed start changed nothing.
     let server = Launch::server(CAIRN, &state, &drives).start();
     memory.verify(&server.s3()).await;
     server.stop();
-    // Who has read it and says it gets a machine that goes on, and drives that can never join it again.
+    // With `--accept-loss` the server starts, and the excluded drives can never rejoin.
     let server = Launch::server(CAIRN, &state, &drives[..3]).args(&["--without", &names, "--accept-loss"]).start();
     let (text, _) = server.ask(&["status"]);
     assert!(text.contains("disk-1"), "{text}");
@@ -247,7 +247,7 @@ async fn too_many_missing_disks_are_named_with_what_going_on_would_cost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_disks_of_which_one_is_gone_go_on_by_a_word() {
+async fn two_drive_server_is_read_only_until_missing_drive_is_excluded() {
     let home = tempfile::tempdir().unwrap();
     let state = home.path().join("state");
     let drives = disks(home.path(), 1..=2);
@@ -256,7 +256,7 @@ async fn two_disks_of_which_one_is_gone_go_on_by_a_word() {
     s3.make_bucket(BUCKET).await.ok();
     s3.put(BUCKET, "kept", Bytes::from_static(b"on both")).await.ok();
     server.stop();
-    // One of two: all of it is there, and an acknowledgement would need both.
+    // One of two drives has all the data, but writes need both.
     let server = Launch::server(CAIRN, &state, &drives[..1]).start();
     let s3 = server.s3();
     assert_eq!(s3.get(BUCKET, "kept").await.ok(), Bytes::from_static(b"on both"));
@@ -264,13 +264,13 @@ async fn two_disks_of_which_one_is_gone_go_on_by_a_word() {
     let refused = s3.put(BUCKET, "new", Bytes::from_static(b"on one")).await;
     let Answer::Said(status, why) = refused else { panic!("{refused:?}") };
     let why = String::from_utf8(why.to_vec()).unwrap();
-    assert!(status == 503 && why.contains("nothing can be written"), "the reason is told: {status} {why}");
+    assert!(status == 503 && why.contains("nothing can be written"), "the error must give the reason: {status} {why}");
     let (said_status, code) = server.ask(&["status"]);
     assert!(code == 3 && said_status.contains("nothing can be written"), "{said_status}");
     let fresh = home.path().join("disk-3");
     fs::create_dir(&fresh).unwrap();
     let (said, code) = server.ask(&["drive", "replace", "disk-2", fresh.to_str().unwrap()]);
-    assert!(code != 0 && fs::read_dir(&fresh).unwrap().next().is_none(), "nothing was made of it: {said}");
+    assert!(code != 0 && fs::read_dir(&fresh).unwrap().next().is_none(), "the new drive must stay unformatted: {said}");
     let missing = said_status.split("missing are ").nth(1).unwrap();
     let names: String = missing.chars().take_while(char::is_ascii_hexdigit).collect();
     server.stop();
@@ -284,7 +284,7 @@ async fn two_disks_of_which_one_is_gone_go_on_by_a_word() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_disks_of_which_one_dies_under_the_server_are_read_on() {
+async fn two_drive_server_serves_reads_after_a_drive_fails() {
     let home = tempfile::tempdir().unwrap();
     let drives = disks(home.path(), 1..=2);
     let server = Launch::server(CAIRN, &home.path().join("state"), &drives).args(&["--form"]).start();
@@ -298,7 +298,7 @@ async fn two_disks_of_which_one_dies_under_the_server_are_read_on() {
         }
     });
     destroy(&drives[1]);
-    // Nobody starts it again, and it keeps its address: who asks meanwhile waits.
+    // The server restarts in-process and keeps its address, so requests wait instead of failing.
     let begun = std::time::Instant::now();
     let why = loop {
         match s3.put(BUCKET, "new", Bytes::from_static(b"on one")).await {
@@ -308,7 +308,7 @@ async fn two_disks_of_which_one_dies_under_the_server_are_read_on() {
                     break why;
                 }
             }
-            _ => assert!(begun.elapsed() < PATIENCE, "it is not noticed"),
+            _ => assert!(begun.elapsed() < PATIENCE, "the failed drive was not detected"),
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
@@ -316,12 +316,12 @@ async fn two_disks_of_which_one_dies_under_the_server_are_read_on() {
     assert_eq!(s3.get(BUCKET, "kept").await.ok(), Bytes::from_static(b"on both"));
     let (said, code) = server.ask(&["status"]);
     assert!(code == 3 && said.contains("nothing can be written"), "{said}");
-    assert!(!forgotten.is_finished(), "commands could find it all the time");
+    assert!(!forgotten.is_finished(), "nodes.json must exist throughout");
     assert!(server.stop().1.success());
-    tokio::time::timeout(PATIENCE, forgotten).await.expect("its address goes with it").unwrap();
+    tokio::time::timeout(PATIENCE, forgotten).await.expect("nodes.json is removed on exit").unwrap();
 }
 
-/// A process of its own, ended when this is dropped.
+/// A node process that is killed on drop.
 struct Node(std::process::Child);
 
 impl Node {
@@ -334,32 +334,31 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may already have exited.
         let _ = self.0.kill();
         self.0.wait().expect("a killed child ends");
     }
 }
 
-/// No other test listens here, and no connection comes from here: a port that is free stays so.
+/// No other test binds or connects from this address, so a free port stays free.
 const OWN_HOST: &str = "127.0.0.77";
 
-/// Ports that nobody listens on a moment from now.
 fn free_ports(count: usize) -> Vec<u16> {
     let taken: Vec<_> = (0..count).map(|_| std::net::TcpListener::bind((OWN_HOST, 0)).unwrap()).collect();
     taken.iter().map(|listener| listener.local_addr().unwrap().port()).collect()
 }
 
-/// Asks a node until it is as it should be.
+/// Polls until the condition holds.
 async fn until_node(what: &str, mut ready: impl AsyncFnMut() -> bool) {
     let begun = std::time::Instant::now();
     while !ready().await {
-        assert!(begun.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");
+        assert!(begun.elapsed() < PATIENCE, "timed out after {PATIENCE:?}: {what}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_becomes_the_first_node_of_a_cluster_with_everything_on_it() {
+async fn standalone_server_converts_to_a_cluster_node() {
     let mut generator = Seed::take("from one machine to a cluster").generator();
     let home = tempfile::tempdir().unwrap();
     let at = |name: &str| home.path().join(name);
@@ -376,7 +375,7 @@ async fn a_machine_becomes_the_first_node_of_a_cluster_with_everything_on_it() {
         command.args(["init", "--listen", &address(ports[0]), "--s3", &address(ports[1]), "--out"]).arg(at("etc"));
         command.arg("--state").arg(at("state")).arg("--from-server").args(&drives).output().unwrap()
     };
-    assert!(!init().status.success(), "the machine still runs");
+    assert!(!init().status.success(), "conversion must fail while the server runs");
     server.stop();
     let made = init();
     assert!(made.status.success(), "{made:?}");
@@ -384,7 +383,7 @@ async fn a_machine_becomes_the_first_node_of_a_cluster_with_everything_on_it() {
 
     let first = Node::start(&at("etc/node.toml"));
     let s3 = S3::new(&format!("http://{}", address(ports[1])), key.clone());
-    until_node("it serves", async || s3.get(BUCKET, &memory.keys()[0]).await.happened()).await;
+    until_node("the first node serves", async || s3.get(BUCKET, &memory.keys()[0]).await.happened()).await;
     memory.verify(&s3).await;
     assert_eq!(listed(&s3).await, memory.keys());
     memory.write(&s3, &mut generator, 4, 20).await;
@@ -400,20 +399,20 @@ async fn a_machine_becomes_the_first_node_of_a_cluster_with_everything_on_it() {
     fs::write(at("etc/other.toml"), text).unwrap();
     let other = Node::start(&at("etc/other.toml"));
     let there = S3::new(&format!("http://{}", address(ports[3])), key);
-    until_node("the other one serves", async || there.get(BUCKET, &memory.keys()[0]).await.happened()).await;
+    until_node("the second node serves", async || there.get(BUCKET, &memory.keys()[0]).await.happened()).await;
     memory.verify(&there).await;
     assert_eq!(listed(&there).await, memory.keys());
     drop((other, first));
-    // And once more, by itself: its place in the cluster is on its drives.
+    // The first node restarts alone. Its membership is stored on its drives.
     let first = Node::start(&at("etc/node.toml"));
-    until_node("it serves again", async || s3.get(BUCKET, &memory.keys()[0]).await.happened()).await;
+    until_node("the first node serves again", async || s3.get(BUCKET, &memory.keys()[0]).await.happened()).await;
     memory.verify(&s3).await;
-    assert!(!init().status.success(), "its drives are a node's");
+    assert!(!init().status.success(), "the drives already belong to a node");
     drop(first);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn indexes_of_chunks_may_lie_on_the_drives_at_one_start_and_in_memory_at_the_next() {
+async fn chunk_index_switches_between_disk_and_memory() {
     let mut generator = Seed::take("indexes").generator();
     let home = tempfile::tempdir().unwrap();
     let (state, drives) = (home.path().join("state"), disks(home.path(), 1..=3));

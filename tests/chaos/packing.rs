@@ -1,11 +1,12 @@
-//! Kill -9 of a server whose small objects stand in the metadata and move into stripes, over and over, in the middle of both.
+//! Repeated SIGKILL while small objects are stored inline and while they are packed into stripes.
 //!
 //! ```text
-//! small PUTs --> here, in the metadata --(a stripe's worth)--> written as chunks --> committed
-//!                killed after any time                         killed when drives have just been written to
+//! small PUTs --> inline in the metadata --(a stripe's worth)--> written as chunks --> committed
+//!                killed at a random time                        killed just after a chunk write
 //! ```
-//! The writers are so few, and what they write is so small, that no flush of theirs is worth a stripe: chunks are written by packing
-//! alone. So a change of a drive's chunks says that it has begun, and chunks that no row names say afterwards that it was cut off.
+//!
+//! The writes are too few and too small for a batch to get its own stripe, so only packing writes chunks. A modified
+//! chunk file therefore shows that packing has started, and unreferenced chunks show that it was interrupted.
 
 use std::cell::Cell;
 use std::fs;
@@ -24,20 +25,17 @@ use serde_json::Value;
 use crate::workload::BUCKET;
 use crate::{CAIRN, long};
 
-/// A flush holds one object of each writer at most, which is less than the 64 KiB that are worth a stripe.
+/// A batch holds at most one object per writer, which stays below the 64 KiB threshold for a stripe.
 const WRITERS: usize = 3;
 const OBJECT_BYTES: Range<usize> = 8_000..21_000;
 
-/// How many read back at once.
 const READERS: usize = 8;
 
-/// As many bytes in the metadata are packed.
+/// Packing starts at this many inline bytes.
 const STRIPE_BYTES: u64 = 8 << 20;
 
-/// How long packing may take to begin, and to end.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// One object, and whether the server said that it is stored.
 #[derive(Debug)]
 struct Written {
     key: String,
@@ -45,7 +43,7 @@ struct Written {
     acknowledged: bool,
 }
 
-/// Writes objects that nobody has written before, until the server stops answering or each writer has put so many.
+/// Writes new objects until the server fails or each writer has written `most`.
 async fn write(s3: &S3, generator: &mut StdRng, round: usize, most: usize) -> Vec<Written> {
     let writers = (0..WRITERS).map(|writer| {
         let mut own = StdRng::seed_from_u64(generator.random());
@@ -65,13 +63,13 @@ async fn write(s3: &S3, generator: &mut StdRng, round: usize, most: usize) -> Ve
     join_all(writers).await.into_iter().flatten().collect()
 }
 
-/// What was acknowledged is there. What was not is there whole, or not at all.
+/// Acknowledged objects must exist. Others must be complete or absent.
 async fn verify(s3: &S3, written: &[Written]) {
     let readers = written.chunks(written.len().div_ceil(READERS).max(1)).map(|some| async move {
         for Written { key, hash, acknowledged } in some {
             let answer = s3.get(BUCKET, key).await;
             match answer.status() {
-                Some(200) => assert!(blake3::hash(&answer.ok()) == *hash, "{key} has other bytes"),
+                Some(200) => assert!(blake3::hash(&answer.ok()) == *hash, "{key} has the wrong content"),
                 Some(404) => assert!(!acknowledged, "{key} was acknowledged and is gone"),
                 status => panic!("{key}: {status:?}"),
             }
@@ -80,7 +78,7 @@ async fn verify(s3: &S3, written: &[Written]) {
     join_all(readers).await;
 }
 
-/// When a chunk was written last to a drive below this directory.
+/// The latest modification time of any chunk file below `dir`.
 fn last_written(dir: &Path) -> Option<SystemTime> {
     let drives = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path().join("chunks"));
     let modified = |path: &Path| fs::metadata(path).ok()?.modified().ok();
@@ -88,7 +86,7 @@ fn last_written(dir: &Path) -> Option<SystemTime> {
     drives.filter_map(|chunks| newest(fs::read_dir(chunks).ok()?)).max()
 }
 
-/// Returns when one is written next.
+/// Waits for the next chunk write.
 async fn packing_begins(dir: &Path) {
     let (began, before) = (Instant::now(), last_written(dir));
     while last_written(dir) == before {
@@ -97,7 +95,7 @@ async fn packing_begins(dir: &Path) {
     }
 }
 
-/// Ends the server after so long; where it is to be packing, after that has begun.
+/// Kills the server after a delay. If `packing` is set, the delay starts when packing does.
 async fn kill(server: Server, packing: bool, after: Duration) -> Launch {
     if packing {
         packing_begins(server.dir()).await;
@@ -106,7 +104,7 @@ async fn kill(server: Server, packing: bool, after: Duration) -> Launch {
     server.kill()
 }
 
-/// What an audit finds once everything is packed that fills a stripe. Then no chunk is on its way.
+/// The audit report once less than a stripe remains inline, when no chunk write is in flight.
 fn audit_at_rest(ask: impl Fn(&[&str]) -> (String, i32)) -> Value {
     let began = Instant::now();
     loop {
@@ -115,19 +113,19 @@ fn audit_at_rest(ask: impl Fn(&[&str]) -> (String, i32)) -> Value {
         if code == 0 && report["bytes_in_metadata"].as_u64().is_some_and(|bytes| bytes < STRIPE_BYTES) {
             return report;
         }
-        assert!(began.elapsed() < PATIENCE, "it does not balance, or does not come to rest: {text}");
+        assert!(began.elapsed() < PATIENCE, "the audit fails or packing does not finish: {text}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
-/// Chunks that no stripe names. Nothing is deleted here, so each is of packing that was cut off.
+/// Counts unreferenced chunks. The test deletes nothing, so they come from interrupted packing.
 fn strays(report: &Value) -> u64 {
     let of = |drive: &Value, what: &str| drive["inventory"][what].as_u64().unwrap();
     report["drives"].as_array().unwrap().iter().map(|drive| of(drive, "garbage") + of(drive, "unreferenced")).sum()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn small_objects_survive_kill_9_before_and_while_they_are_packed() {
+async fn small_objects_survive_kill_9_during_packing() {
     let rounds = if long() { 100 } else { 10 };
     let home = tempfile::tempdir().unwrap();
     let mut generator = Seed::take("kill -9 of packing").generator();
@@ -135,7 +133,7 @@ async fn small_objects_survive_kill_9_before_and_while_they_are_packed() {
     server.s3().make_bucket(BUCKET).await.ok();
     let (mut everything, mut found) = (Vec::new(), audit_at_rest(|args| server.ask(args)));
     let (mut round, mut here, mut packing) = (0, 0, 0);
-    // A kill may come a moment before the first chunk is there, or after the commit: then there are more rounds.
+    // A kill can land before the first chunk write or after the commit. Add rounds until one interrupts packing.
     while round < rounds || (packing == 0 && round < 6 * rounds) {
         let meant = round % 2 == 1;
         let after = Duration::from_millis(generator.random_range(0..if meant { 25 } else { 400 }));
@@ -151,21 +149,21 @@ async fn small_objects_survive_kill_9_before_and_while_they_are_packed() {
         everything.extend(written);
         round += 1;
     }
-    eprintln!("{round} kills: {here} left objects in the metadata, {packing} cut packing off");
-    assert!(here > 0 && packing > 0, "both were to be met in {round} rounds: {here} and {packing}");
-    assert!(found["stripes"].as_u64() > Some(0), "something was packed to the end, too: {found}");
+    eprintln!("{round} kills: {here} left inline objects, {packing} interrupted packing");
+    assert!(here > 0 && packing > 0, "both cases must occur in {round} rounds: {here} and {packing}");
+    assert!(found["stripes"].as_u64() > Some(0), "some packing must have completed: {found}");
     verify(&server.s3(), &everything).await;
     server.wait_until_redundant(PATIENCE);
 }
 
-/// The index of the oldest entry that a node's log has.
+/// The oldest index in a node's log.
 fn log_begins(cluster: &Cluster, node: &Node) -> Option<u64> {
     let (lines, _) = cluster.ask_node(node, &["log", "tail", "--from", "0", "--json"]);
     lines.lines().find_map(|line| serde_json::from_str::<Value>(line).ok()?["index"].as_u64())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn small_objects_are_packed_across_a_change_of_leader_and_reach_the_old_one_by_a_snapshot() {
+async fn packing_survives_leader_change_and_snapshot_catch_up() {
     let home = tempfile::tempdir().unwrap();
     let mut generator = Seed::take("packing in a cluster").generator();
     let mut cluster = Cluster::of(Launch::dev(CAIRN, &home.path().join("data")).args(&["--log-retention-mib", "0"]), 3);
@@ -179,7 +177,7 @@ async fn small_objects_are_packed_across_a_change_of_leader_and_reach_the_old_on
     let mut write_until = async |done: &dyn Fn() -> bool| {
         let began = Instant::now();
         while !done() {
-            assert!(began.elapsed() < 2 * PATIENCE, "it does not come to that");
+            assert!(began.elapsed() < 2 * PATIENCE, "the condition was not reached");
             written.extend(write(&s3, &mut generator, rounds.next().unwrap(), 50).await);
         }
     };
@@ -190,7 +188,7 @@ async fn small_objects_are_packed_across_a_change_of_leader_and_reach_the_old_on
     };
     tokio::join!(killer, async { write_until(&|| killed.get()).await });
 
-    // Until no log has what it would need to catch up.
+    // Write until the logs are truncated past the old leader's position, so that it needs a snapshot.
     let applied = |status: &Value| status["metadata"]["applied_index"].as_u64();
     let left_at = Cell::new(None);
     cluster.wait_until("another leader", PATIENCE, |status| {
@@ -199,7 +197,7 @@ async fn small_objects_are_packed_across_a_change_of_leader_and_reach_the_old_on
     });
     let beyond = left_at.get().unwrap() + 100;
     write_until(&|| others.iter().all(|node| log_begins(&cluster, node) > Some(beyond))).await;
-    cluster.wait_until("packed without it", PATIENCE, |status| {
+    cluster.wait_until("packed without the old leader", PATIENCE, |status| {
         status["stored"]["bytes_in_metadata"].as_u64().is_some_and(|bytes| bytes < STRIPE_BYTES)
     });
     cluster.restart(&leader);

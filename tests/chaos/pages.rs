@@ -1,4 +1,4 @@
-//! What the pages about one machine and about repair show is typed here, and compared with what is printed.
+//! Runs the commands in the standalone-server and repair pages, and compares their output.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use cairn_harness::{Site, page};
 
 use crate::{CAIRN, destroy};
 
-/// A machine of its own that stores some objects of one size.
+/// Starts a standalone server and stores objects of one size.
 async fn machine(site: &Site, disks: usize, state: &str, objects: usize, bytes: usize) -> Server {
     fs::create_dir_all(site.path("one", "/srv")).unwrap();
     let disks: Vec<PathBuf> = (1..=disks).map(|number| site.path("one", &format!("/srv/disk-{number}"))).collect();
@@ -23,7 +23,7 @@ async fn machine(site: &Site, disks: usize, state: &str, objects: usize, bytes: 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_of_one_machine_fails_and_is_replaced_as_the_page_says() {
+async fn disk_replacement_page_matches_real_output() {
     let home = tempfile::tempdir().unwrap();
     let mut site = Site::new(CAIRN, home.path());
     let server = machine(&site, 6, "/var/lib/cairn", 20, 1000).await;
@@ -33,10 +33,10 @@ async fn a_disk_of_one_machine_fails_and_is_replaced_as_the_page_says() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn drives_are_drained_and_added_as_the_page_says() {
+async fn drain_and_rebalance_page_matches_real_output() {
     let home = tempfile::tempdir().unwrap();
     let mut site = Site::new(CAIRN, home.path());
-    // Where commands of this site look for their server.
+    // The testbed's commands look for the server in this directory.
     let server = machine(&site, 7, "/etc/cairn", 12, 3_000_000).await;
     let page = include_str!("../../docs/operations/repair.md");
     for part in ["Take a drive out", "Give a new drive its share", "How fast it may go"] {

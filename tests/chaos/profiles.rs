@@ -1,4 +1,5 @@
-//! A bucket that gets another profile is written anew while clients write and read, and back; and new objects go by it at once.
+//! Changing a bucket's profile: existing objects are re-encoded under load, and new objects use the profile
+//! immediately.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use serde_json::Value;
 use crate::CAIRN;
 use crate::workload::{BUCKET, Memory};
 
-/// How long a few hundred objects may take to be written anew, beside a load.
+/// Time allowed to re-encode a few hundred objects under load.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 async fn json(server: &Server, args: &[&str]) -> Value {
@@ -21,23 +22,23 @@ async fn json(server: &Server, args: &[&str]) -> Value {
     serde_json::from_str(&text).unwrap()
 }
 
-/// The geometries of the stripes that hold an object; none where it stands in the metadata.
+/// The geometries of an object's stripes. Empty for an inline object.
 async fn geometries(server: &Server, key: &str) -> BTreeSet<String> {
     let explained = json(server, &["placement", "explain", &format!("{BUCKET}/{key}")]).await;
     let extents = explained["extents"].as_array().unwrap().iter();
     extents.filter_map(|extent| Some(extent["stripe"]["geometry"].as_str()?.to_owned())).collect()
 }
 
-/// Gives the bucket a profile, and waits until everything in it has it.
+/// Applies a profile and waits until the bucket is re-encoded.
 async fn apply(server: &Server, class: &str) -> Duration {
     let (text, code) = server.ask_beside(&["profile", "apply", BUCKET, class]).await;
-    assert_eq!((text.as_str(), code), ("", 1), "nobody can be asked, and nobody said --yes");
+    assert_eq!((text.as_str(), code), ("", 1), "the command requires confirmation");
     let plan = json(server, &["profile", "apply", BUCKET, class, "--yes"]).await;
     assert!(plan["refused"].is_null() && plan["survives"] == 2, "{plan:#}");
     until_recoded(server, class).await
 }
 
-/// Whether everything in the bucket has this class, as the log says.
+/// Whether the whole bucket has been re-encoded to this class.
 async fn is_recoded(server: &Server, class: &str) -> bool {
     let found = json(server, &["profile", "ls"]).await;
     let of = found["buckets"].as_array().unwrap().iter().find(|of| of["bucket"] == BUCKET);
@@ -47,14 +48,14 @@ async fn is_recoded(server: &Server, class: &str) -> bool {
 async fn until_recoded(server: &Server, class: &str) -> Duration {
     let began = Instant::now();
     while !is_recoded(server, class).await {
-        assert!(began.elapsed() < PATIENCE, "the bucket is not done with {class}");
+        assert!(began.elapsed() < PATIENCE, "the bucket was not re-encoded to {class}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     began.elapsed()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bucket_is_written_anew_under_load_and_back() {
+async fn bucket_is_reencoded_under_load_and_back() {
     let mut generator = Seed::take("another profile").generator();
     let home = tempfile::tempdir().unwrap();
     let server = Launch::dev(CAIRN, &home.path().join("data")).start();
@@ -75,15 +76,15 @@ async fn a_bucket_is_written_anew_under_load_and_back() {
             assert!(found.iter().all(|found| found == geometry), "{key} has {found:?} after {class}");
             coded += found.len();
         }
-        assert!(coded > 0, "everything stands in the metadata: nothing was tested");
-        eprintln!("{class}: {coded} objects in stripes, written anew in {took:?} beside a load");
+        assert!(coded > 0, "all objects are inline, so nothing was tested");
+        eprintln!("{class}: {coded} objects in stripes, re-encoded in {took:?} under load");
     }
     let report = json(&server, &["audit", "--physical"]).await;
     assert_eq!(report["consistent"], true, "{report:#}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upload_from_before_is_waited_for_and_written_anew() {
+async fn reencoding_waits_for_earlier_multipart_uploads() {
     let home = tempfile::tempdir().unwrap();
     let server = Launch::dev(CAIRN, &home.path().join("data")).start();
     let s3 = server.s3();
@@ -97,7 +98,7 @@ async fn an_upload_from_before_is_waited_for_and_written_anew() {
     s3.request("PUT", &path, &format!("partNumber=1&uploadId={upload}"), &[], part.clone()).await.ok();
 
     json(&server, &["profile", "apply", BUCKET, "NARROW", "--yes"]).await;
-    // Everything else was looked at, and what is waited for is said.
+    // The job must report what blocks it.
     let began = Instant::now();
     loop {
         let status: Value = serde_json::from_str(&server.ask_beside(&["status", "--json"]).await.0).unwrap();
@@ -110,7 +111,7 @@ async fn an_upload_from_before_is_waited_for_and_written_anew() {
         assert!(began.elapsed() < PATIENCE, "{jobs:#?}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    assert!(!is_recoded(&server, "NARROW").await, "what is still to come has the profile of before");
+    assert!(!is_recoded(&server, "NARROW").await, "the open upload still has the old profile");
 
     let etag = hex::encode(Md5::digest(&part));
     let listed = format!("<Part><PartNumber>1</PartNumber><ETag>\"{etag}\"</ETag></Part>");
@@ -122,7 +123,7 @@ async fn an_upload_from_before_is_waited_for_and_written_anew() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_bucket_has_decides_where_its_objects_go() {
+async fn new_objects_use_the_bucket_profile() {
     let home = tempfile::tempdir().unwrap();
     let server = Launch::dev(CAIRN, &home.path().join("data")).start();
     let s3 = server.s3();
@@ -137,7 +138,7 @@ async fn what_a_bucket_has_decides_where_its_objects_go() {
             assert_eq!(s3.get(BUCKET, &key).await.ok().len(), length);
         }
     }
-    // Less safe than before takes a word, and a person is asked for it.
+    // Lowering the fault tolerance requires confirmation.
     assert_ne!(server.ask(&["profile", "set-default", "5+1"]).1, 0);
     let found = json(&server, &["profile", "ls"]).await;
     assert_eq!(found["profiles"][0]["geometry"], "4+2", "{found:#}");

@@ -1,4 +1,4 @@
-//! A quota is met to the byte, whoever writes through whichever node.
+//! Quotas and bucket limits. A quota is exact even with concurrent writers on all nodes.
 
 use bytes::Bytes;
 use cairn_harness::server::Launch;
@@ -15,12 +15,12 @@ const OBJECT_BYTES: usize = 3000;
 const FIT: usize = 40;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_many_writers_on_all_nodes_as_many_succeed_as_the_quota_has_room_for() {
+async fn quota_is_exact_with_concurrent_writers() {
     let home = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(CAIRN, &home.path().join("data"), 3);
     let through: Vec<S3> = cluster.nodes().iter().map(|node| cluster.s3(node)).collect();
     through[0].make_bucket(BUCKET).await.ok();
-    // Whole and a bit: what is left over holds no object.
+    // The remainder is too small for another object.
     let (said, code) = cluster.ask(&["bucket", "quota", BUCKET, "--bytes", &(FIT * OBJECT_BYTES + 999).to_string()]);
     assert!(code == 0 && said.contains("118.2 KiB"), "{said}");
     let body = Bytes::from(vec![7; OBJECT_BYTES]);
@@ -28,12 +28,12 @@ async fn of_many_writers_on_all_nodes_as_many_succeed_as_the_quota_has_room_for(
     let puts = keys.iter().enumerate().map(|(number, key)| through[number % 3].put(BUCKET, key, body.clone()));
     let answers = join_all(puts).await;
     let refused: Vec<_> = answers.iter().filter(|answer| !answer.happened()).collect();
-    assert_eq!(refused.len(), FIT, "exactly as many as have no room");
+    assert_eq!(refused.len(), FIT, "exactly the objects over the quota must be rejected");
     for answer in refused {
         let text = format!("{answer:?}");
         assert!(answer.status() == Some(403) && text.contains("<Code>QuotaExceeded</Code>"), "{text}");
     }
-    // What makes room is taken, and the room is there at once.
+    // A delete is accepted and frees quota immediately.
     let there = keys.iter().zip(&answers).find(|(_, answer)| answer.happened()).unwrap().0;
     assert_eq!(through[1].put(BUCKET, "late", body.clone()).await.status(), Some(403));
     through[2].delete(BUCKET, there).await.ok();

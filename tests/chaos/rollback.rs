@@ -44,7 +44,7 @@ impl Machine {
         Launch::server(CAIRN, &self.home.path().join("state"), &self.drives).args(&["--metrics", "127.0.0.1:0"])
     }
 
-    /// Each directory of metadata, and its place in the backup of this name.
+    /// Pairs each metadata directory with its location in the named backup.
     fn places(&self, backup: &str) -> Vec<(PathBuf, PathBuf)> {
         let saved = |number: usize, name: &str| self.home.path().join(format!("{backup}-{number}-{name}"));
         let of =

@@ -1,5 +1,4 @@
-//! Six processes are restarted one after the other while clients read and write. A client that has one more try, on another node, sees no
-//! failure.
+//! Rolling restart of six nodes under load. A client that retries once on another node sees no failure.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,21 +16,19 @@ use crate::{CAIRN, long};
 
 const NODES: usize = 6;
 
-/// Clients at a time, two on each node.
+/// Two per node.
 const CLIENTS: usize = 12;
 
-/// What clients saw.
 #[derive(Debug, Default)]
 struct Seen {
     requests: AtomicU64,
-    /// Requests that needed their second try.
+    /// Requests that needed a retry.
     again: AtomicU64,
     slowest_ms: AtomicU64,
-    /// Whether they have seen enough.
     over: AtomicBool,
 }
 
-/// One client: puts, gets and deletes on keys of its own, until it is told to end. Fails at the first request that two nodes did not answer.
+/// Sends puts, gets and deletes for its own keys until stopped. Panics if a request fails on two nodes.
 async fn client(through: Arc<[S3]>, number: usize, mut generator: StdRng, seen: Arc<Seen>) {
     let mut held: Vec<Option<Bytes>> = vec![None; 16];
     let mut at = number;
@@ -56,7 +53,7 @@ async fn client(through: Arc<[S3]>, number: usize, mut generator: StdRng, seen: 
                 _ => s3.get(BUCKET, &key).await,
             };
             let answered = match (choice, answer.status()) {
-                // What is not there is said to be so, and never of what is.
+                // 404 is correct only for an absent key.
                 (5.., Some(404)) => held[slot].is_none(),
                 (5.., Some(200)) => {
                     assert_eq!(Some(answer.clone().ok()), held[slot], "{key}");
@@ -69,7 +66,7 @@ async fn client(through: Arc<[S3]>, number: usize, mut generator: StdRng, seen: 
                 break;
             }
         }
-        let last = tries.last().expect("something was tried");
+        let last = tries.last().expect("at least one attempt");
         let went_well = last.happened() || (choice >= 5 && last.status() == Some(404));
         assert!(went_well, "{key} failed on two nodes after {:?}: {tries:?}", began.elapsed());
         match choice {
@@ -83,7 +80,7 @@ async fn client(through: Arc<[S3]>, number: usize, mut generator: StdRng, seen: 
     }
 }
 
-/// Restarts each node as the page says: when it can be stopped, and the next one when that can be.
+/// Restarts each node in turn as documented, waiting for `can-stop` first.
 fn restart_all(cluster: &mut Cluster) {
     for number in 1..=NODES {
         let nodes = cluster.nodes();
@@ -100,14 +97,14 @@ fn restart_all(cluster: &mut Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn six_nodes_are_restarted_under_load_and_no_request_fails() {
+async fn rolling_restart_fails_no_request() {
     let home = tempfile::tempdir().unwrap();
     let mut generator = Seed::take("a rolling restart").generator();
     let mut cluster = Cluster::start(CAIRN, &home.path().join("data"), NODES);
     let through: Arc<[S3]> = cluster.nodes().iter().map(|node| cluster.s3(node)).collect();
     through[0].make_bucket(BUCKET).await.ok();
     let seen = Arc::new(Seen::default());
-    // Tasks of their own: whoever restarts the nodes keeps this thread for itself.
+    // Spawn the clients, because the restarts block this thread.
     let mut clients = JoinSet::new();
     for number in 0..CLIENTS {
         clients.spawn(client(through.clone(), number, StdRng::seed_from_u64(generator.random()), seen.clone()));

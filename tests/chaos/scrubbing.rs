@@ -1,5 +1,4 @@
-//! `cairn scrub` and `cairn drive identify`, asked of a cluster: what has rotted on a disk is found on the node that has it,
-//! and rebuilt.
+//! `cairn scrub` and `cairn drive identify` in a cluster: a corrupt chunk is found on its node and rebuilt.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -13,26 +12,24 @@ use serde_json::Value;
 use crate::CAIRN;
 use crate::workload::BUCKET;
 
-/// How long a pass, or what it finds, may take.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// So large that it lies on the drives, and not in the metadata.
+/// Too large to be stored inline.
 const OBJECT_BYTES: usize = 2 << 20;
 
-/// What a command answers to a program.
+/// Runs a command with `--json` and parses the output.
 fn asked(cluster: &Cluster, args: &[&str]) -> Value {
     let (said, code) = cluster.ask(&[args, &["--json"]].concat());
     assert_eq!(code, 0, "{args:?}: {said}");
     serde_json::from_str(&said).unwrap()
 }
 
-/// The files below a directory.
 fn files(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
-/// Turns one bit where these bytes lie; which file it was.
+/// Flips one bit in the first occurrence of `bytes`. Returns the file.
 fn rot(directory: &Path, bytes: &[u8]) -> PathBuf {
     for path in files(directory) {
         if let Some(at) = memmem::find(&fs::read(&path).unwrap(), bytes) {
@@ -44,13 +41,13 @@ fn rot(directory: &Path, bytes: &[u8]) -> PathBuf {
     panic!("the object is in no file below {}", directory.display());
 }
 
-/// The passes of all drives, as drive and number.
+/// The scrub pass number of each drive.
 fn passes(scrubs: &Value) -> Vec<(String, u64)> {
     let of = |said: &Value| (said["drive"].as_str().unwrap().to_owned(), said["scrub"]["pass"].as_u64().unwrap_or(0));
     scrubs["drives"].as_array().unwrap().iter().map(of).collect()
 }
 
-/// Waits until these drives have ended a pass that is newer than those; how many damaged chunks were found on them.
+/// Waits until these drives finish a later pass. Returns the number of damaged chunks found.
 fn wait_for_passes(cluster: &Cluster, before: &[(String, u64)]) -> u64 {
     let began = Instant::now();
     loop {
@@ -72,7 +69,7 @@ fn wait_for_passes(cluster: &Cluster, before: &[(String, u64)]) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_rotted_is_found_by_a_scrub_and_rebuilt() {
+async fn scrub_finds_corruption_and_repair_rebuilds_it() {
     let mut generator = Seed::take("a scrub").generator();
     let home = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(CAIRN, &home.path().join("data"), 3);
@@ -83,7 +80,7 @@ async fn what_rotted_is_found_by_a_scrub_and_rebuilt() {
     s3.put(BUCKET, "object", body.clone()).await.ok();
     cluster.wait_until("fully redundant", PATIENCE, |status| status["fully_redundant"] == true);
 
-    // Which drive it is, `identify` tells: of a drive of another node as of its own.
+    // `identify` works for local and remote drives, and maps the file to its drive.
     let rotten = rot(&home.path().join("data"), &body[..64]);
     let before = passes(&asked(&cluster, &["scrub", "status"]));
     assert_eq!(Some(before.len()), asked(&cluster, &["drive", "ls"]).as_array().map(Vec::len), "{before:?}");
@@ -93,15 +90,15 @@ async fn what_rotted_is_found_by_a_scrub_and_rebuilt() {
         PathBuf::from(told["disk"]["directory"].as_str().unwrap())
     };
     let on: Vec<_> = before.iter().filter(|(drive, _)| rotten.starts_with(directory(drive))).cloned().collect();
-    let [(drive, _)] = &on[..] else { panic!("{} lies on {on:?}", rotten.display()) };
+    let [(drive, _)] = &on[..] else { panic!("{} is on {on:?}", rotten.display()) };
     let (told, code) = cluster.ask(&["drive", "identify", drive]);
     assert!(code == 0 && told.contains("Directory") && told.contains("Disk"), "{told}");
     assert_eq!(cluster.ask(&["drive", "identify", "no-such-drive"]).1, 1);
 
-    // One drive reads back what it has, and the others go on as they were.
+    // Scrubbing one drive does not affect the others.
     let begun = asked(&cluster, &["scrub", "start", drive, "--bytes-per-second", "1GiB"]);
     assert_eq!(begun["drives"].as_array().map(Vec::len), Some(1), "{begun}");
-    assert_eq!(wait_for_passes(&cluster, &on), 1, "one chunk has rotted");
+    assert_eq!(wait_for_passes(&cluster, &on), 1, "exactly one chunk is corrupt");
     let others = |passes: &[(String, u64)]| passes.iter().filter(|(id, _)| id != drive).cloned().collect::<Vec<_>>();
     assert_eq!(others(&passes(&asked(&cluster, &["scrub", "status"]))), others(&before));
     let rebuilt = |status: &Value| status["repair"]["chunks_rebuilt"].as_u64();
@@ -116,7 +113,7 @@ async fn what_rotted_is_found_by_a_scrub_and_rebuilt() {
         }
     }
 
-    // All of them. The old chunk may still lie there until it is collected, and is not rebuilt once more.
+    // Scrub all drives. The corrupt chunk may not be garbage-collected yet, but must not be rebuilt again.
     let before = passes(&asked(&cluster, &["scrub", "status"]));
     let (said, code) = cluster.ask(&["scrub", "start"]);
     assert!(code == 0 && said.starts_with(&format!("{} drives", before.len())), "{said}");

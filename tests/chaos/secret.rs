@@ -1,4 +1,4 @@
-//! The secret with which nodes know each other is changed while they serve, and while one of them is away.
+//! Rotation of the peer secret under load, and with a node that is down, paused or joining.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -13,7 +13,7 @@ use rustix::process::Signal;
 
 use crate::CAIRN;
 
-/// Puts and gets, each on the next node, until it is told to end.
+/// Sends puts and gets to the nodes in turn until stopped.
 async fn client(through: Vec<S3>, over: Arc<AtomicBool>, done: Arc<AtomicU32>) {
     while !over.load(Ordering::Relaxed) {
         let number = done.load(Ordering::Relaxed);
@@ -25,7 +25,7 @@ async fn client(through: Vec<S3>, over: Arc<AtomicBool>, done: Arc<AtomicU32>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_secret_is_changed_under_load_and_a_node_that_was_away_is_told_what_to_do() {
+async fn secret_rotates_under_load_and_skipped_node_can_renew() {
     let home = tempfile::tempdir().unwrap();
     let mut site = Site::new(CAIRN, home.path());
     let site = &mut site;
@@ -35,7 +35,7 @@ async fn a_secret_is_changed_under_load_and_a_node_that_was_away_is_told_what_to
     let through: Vec<S3> = (1..=3).map(|at| S3::new(&endpoint(at), key.clone())).collect();
     through[0].make_bucket("films").await.ok();
 
-    // Everybody is there: clients notice nothing, and what was printed before opens nothing any more.
+    // With all nodes up, clients are unaffected and the old token is revoked.
     let (over, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU32::new(0)));
     let load = tokio::spawn(client(through.clone(), over.clone(), done.clone()));
     while done.load(Ordering::Relaxed) < 3 {
@@ -59,7 +59,7 @@ async fn a_secret_is_changed_under_load_and_a_node_that_was_away_is_told_what_to
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     }
 
-    // One is away, and another one asleep.
+    // Rotate while one node is stopped.
     site.stop("three");
     site.refused("one", "cairn secret rotate", &["nothing was changed", "10.0.0.3:7000", "--without"]);
     site.refused("one", "cairn secret rotate --without 10.0.0.2:7000", &["alive"]);
@@ -70,30 +70,30 @@ async fn a_secret_is_changed_under_load_and_a_node_that_was_away_is_told_what_to
     site.refused("three", &format!("cairn secret renew --token {old}"), &["changed its secret"]);
     let new = site.must("one", "cairn node token").trim().to_owned();
     let said = site.must("three", &format!("cairn secret renew --token {new}"));
-    assert!(!said.contains(&new[20..60]) && !told.contains(&old[20..60]), "a secret is never printed: {said} {told}");
+    assert!(!said.contains(&new[20..60]) && !told.contains(&old[20..60]), "secrets must not be printed: {said} {told}");
     site.start("three");
     let settled: serde_json::Value = serde_json::from_str(&site.must("three", "cairn secret status --json")).unwrap();
     assert_eq!((&settled["converged"], settled["nodes"].as_array().unwrap().len()), (&true.into(), 3), "{settled}");
     assert_eq!(through[2].get("films", "0").await.ok(), vec![0; 100_000]);
 
-    // A node that slept through it, and never noticed that it did, ends by itself.
+    // A node that was paused during the rotation exits when it resumes.
     site.signal("three", Signal::STOP);
     let (mut said, mut code) = (String::new(), 1);
     while code != 0 {
-        // Until the others have noticed that it is away.
+        // Retry until the pause is detected.
         (said, code) = site.run("one", "cairn secret rotate --without 10.0.0.3:7000");
         assert!(code == 0 || said.contains("alive"), "{said}");
     }
     assert!(said.contains("skipped: when it is back"), "{said}");
     site.signal("three", Signal::CONT);
-    assert_eq!(site.wait_until_ended("three").code(), Some(1), "it ends by itself, and not for a fault");
+    assert_eq!(site.wait_until_ended("three").code(), Some(1), "the node must exit with an error, not crash");
     let new = site.must("one", "cairn node token").trim().to_owned();
     site.must("three", &format!("cairn secret renew --token {new}"));
     site.start("three");
 }
 
 #[test]
-fn a_node_that_joins_while_the_secret_changes_is_told_like_the_others() {
+fn node_joining_during_rotation_gets_the_new_secret() {
     let home = tempfile::tempdir().unwrap();
     let mut site = Site::new(CAIRN, home.path());
     let site = &mut site;
@@ -105,7 +105,7 @@ fn a_node_that_joins_while_the_secret_changes_is_told_like_the_others() {
     }
     site.start("two");
 
-    // Node two cannot write the new secret down yet: the change stands still when the first node has drawn it.
+    // The lock keeps node two from saving the new secret, which stalls the rotation after node one has generated it.
     let lock = fs::File::create(site.path("two", "/etc/cairn/.cluster.lock")).unwrap();
     lock.lock().unwrap();
     let mut rotate = Command::new(CAIRN);
@@ -114,14 +114,14 @@ fn a_node_that_joins_while_the_secret_changes_is_told_like_the_others() {
     let mut rotating = rotate.spawn().unwrap();
     let drawn = site.path("one", "/etc/cairn/cluster.json");
     while !fs::read_to_string(&drawn).unwrap().contains("node_secrets") {
-        assert!(rotating.try_wait().unwrap().is_none(), "it ended before it began");
+        assert!(rotating.try_wait().unwrap().is_none(), "the command exited before it generated a secret");
         std::thread::sleep(std::time::Duration::from_millis(5));
     }
     site.start("three");
     drop(lock);
-    // On a machine that is busy the wait for node two may have been too long: then the old secret stays, and the command is said again.
+    // On a loaded machine the wait for node two may time out. The old secret then stays valid, so retry.
     let changed = rotating.wait().unwrap().success() || (0..5).any(|_| rotate.status().unwrap().success());
-    assert!(changed, "the secret cannot be changed");
+    assert!(changed, "the rotation failed");
     let settled: serde_json::Value = serde_json::from_str(&site.must("three", "cairn secret status --json")).unwrap();
     assert_eq!((&settled["converged"], settled["nodes"].as_array().unwrap().len()), (&true.into(), 3), "{settled}");
     assert!(settled["nodes"].as_array().unwrap().iter().all(|node| node["problem"].is_null()), "{settled}");

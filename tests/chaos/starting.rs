@@ -1,4 +1,4 @@
-//! Bad input and bad surroundings at a start: one clear line, an exit code, nothing damaged.
+//! Startup with invalid arguments or directories: one clear error line, a non-zero exit code, and no damage.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -9,10 +9,10 @@ use cairn_harness::server::Launch;
 use crate::CAIRN;
 use crate::workload::BUCKET;
 
-/// One line, a non-zero exit code, and the words that say what is wrong.
+/// Checks that startup fails with a one-line error containing `words`.
 fn refused(launch: &Launch, words: &[&str]) {
     let (status, said) = launch.start_refused();
-    assert!(!status.success(), "it started");
+    assert!(!status.success(), "the server started");
     for word in words {
         assert!(said.contains(word), "{word:?} is missing in: {said}");
     }
@@ -20,15 +20,15 @@ fn refused(launch: &Launch, words: &[&str]) {
 }
 
 #[test]
-fn a_start_is_ready_in_under_a_second() {
+fn startup_takes_under_a_second() {
     let home = tempfile::tempdir().unwrap();
     let launch = Launch::dev(CAIRN, &home.path().join("data"));
-    // The best of many: the machine that runs the tests has other things to do.
+    // Take the best of many attempts, because the machine may be loaded.
     let quick = (0..20).any(|_| {
         let server = launch.start();
         let took = server.took_to_start();
         let (_, status) = server.stop();
-        assert!(status.success(), "a server that is asked to end ends well: {status}");
+        assert!(status.success(), "a graceful stop must succeed: {status}");
         eprintln!("ready after {took:?}");
         took < Duration::from_secs(1)
     });
@@ -36,18 +36,18 @@ fn a_start_is_ready_in_under_a_second() {
 }
 
 #[test]
-fn bad_flags_and_addresses() {
+fn invalid_flags_are_usage_errors() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
     let (status, said) = Launch::dev(CAIRN, &dir).args(&["--no-such-flag"]).start_refused();
     assert_eq!(status.code(), Some(2), "{said}");
     let (status, said) = Launch::dev(CAIRN, &dir).args(&["--drives", "0"]).start_refused();
     assert_eq!(status.code(), Some(2), "{said}");
-    assert!(!dir.exists(), "a refused command line touches nothing");
+    assert!(!dir.exists(), "a usage error must not create files");
 }
 
 #[test]
-fn a_second_server_on_the_same_directory() {
+fn directory_in_use_is_rejected() {
     let home = tempfile::tempdir().unwrap();
     let launch = Launch::dev(CAIRN, &home.path().join("data"));
     let server = launch.start();
@@ -56,14 +56,14 @@ fn a_second_server_on_the_same_directory() {
 }
 
 #[test]
-fn foreign_unwritable_and_damaged_directories() {
+fn foreign_and_damaged_directories_are_rejected() {
     let home = tempfile::tempdir().unwrap();
     let foreign = home.path().join("foreign");
     fs::create_dir_all(foreign.join("drive-1")).unwrap();
     fs::write(foreign.join("drive-1/holiday.jpg"), b"mine").unwrap();
     refused(&Launch::dev(CAIRN, &foreign), &["drive-1", "holiday.jpg"]);
     assert_eq!(fs::read(foreign.join("drive-1/holiday.jpg")).unwrap(), b"mine");
-    assert!(!foreign.join("drive-2").exists(), "a refused start makes no directory");
+    assert!(!foreign.join("drive-2").exists(), "a failed start must not create directories");
 
     let file = home.path().join("file");
     fs::write(&file, b"").unwrap();
@@ -77,7 +77,7 @@ fn foreign_unwritable_and_damaged_directories() {
     fs::write(&json, b"{\"format\": ").unwrap();
     refused(&launch, &["drive-3"]);
     let newer = String::from_utf8(kept.clone()).unwrap().replacen("\"format\": 2", "\"format\": 999", 1);
-    assert_ne!(newer.as_bytes(), kept, "the format stands in drive.json");
+    assert_ne!(newer.as_bytes(), kept, "drive.json must contain the format");
     fs::write(&json, newer).unwrap();
     refused(&launch, &["drive-3", "999"]);
     fs::write(&json, &kept).unwrap();
@@ -85,7 +85,7 @@ fn foreign_unwritable_and_damaged_directories() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn credentials_come_back_from_the_log_and_give_way_to_the_environment() {
+async fn root_key_is_restored_from_the_log_or_set_by_environment() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
     let launch = Launch::dev(CAIRN, &dir);
@@ -97,7 +97,7 @@ async fn credentials_come_back_from_the_log_and_give_way_to_the_environment() {
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     fs::remove_file(&file).unwrap();
     let server = launch.start();
-    assert_eq!(server.credentials(), first, "the log has the truth");
+    assert_eq!(server.credentials(), first, "the key must be restored from the log");
     server.stop();
     let chosen =
         launch.clone().env("CAIRN_ROOT_ACCESS_KEY", "chosen-key").env("CAIRN_ROOT_SECRET_KEY", "chosen-secret-key");
@@ -105,13 +105,13 @@ async fn credentials_come_back_from_the_log_and_give_way_to_the_environment() {
     assert_eq!(server.credentials().access_key, "chosen-key");
     server.s3().request("HEAD", &format!("/{BUCKET}"), "", &[], bytes::Bytes::new()).await.ok();
     let replaced = cairn_harness::S3::new(server.endpoint(), first);
-    assert_eq!(replaced.get(BUCKET, "x").await.status(), Some(403), "the key that was replaced is good no more");
+    assert_eq!(replaced.get(BUCKET, "x").await.status(), Some(403), "the replaced key must be rejected");
     server.stop();
     refused(&launch.clone().env("CAIRN_ROOT_ACCESS_KEY", "half"), &["CAIRN_ROOT_SECRET_KEY"]);
 }
 
 #[test]
-fn status_speaks_to_people_and_to_programs() {
+fn status_has_text_and_json_output() {
     let home = tempfile::tempdir().unwrap();
     let launch = Launch::dev(CAIRN, &home.path().join("data"));
     let server = launch.start();
@@ -134,7 +134,7 @@ fn status_speaks_to_people_and_to_programs() {
         let engine = &drive["engine"];
         let of = |name: &str| engine[name].as_u64().unwrap();
         assert_eq!(of("live_bytes") + of("dead_bytes") + of("free_bytes"), drive["allocated_bytes"].as_u64().unwrap());
-        assert!(engine["latencies"]["list"]["count"].as_u64().unwrap() > 0, "the census has asked: {engine}");
+        assert!(engine["latencies"]["list"]["count"].as_u64().unwrap() > 0, "the reconciliation scan must have listed the drive: {engine}");
         assert_eq!(engine["scrub"]["pass"], 1, "an empty drive was scrubbed at once: {engine}");
     }
     let (text, _) = server.ask(&["drive", "ls"]);

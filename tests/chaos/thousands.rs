@@ -1,5 +1,5 @@
-//! A disk with a part of several thousand stripes is lost and rebuilt while clients read. Every byte is what was written, also when it has to be
-//! decoded from what was rebuilt, and the drives hold what the rows name.
+//! Rebuilds a disk with chunks of several thousand stripes while clients read, then decodes every object from the
+//! rebuilt chunks.
 
 use std::fs;
 use std::path::PathBuf;
@@ -14,15 +14,15 @@ use serde_json::Value;
 use crate::workload::BUCKET;
 use crate::{CAIRN, destroy, long};
 
-/// How long the rebuild may take beside clients, on two cores that others use as well.
+/// Generous, because the rebuild competes with clients on a loaded machine.
 const PATIENCE: Duration = Duration::from_secs(300);
 
 const READERS: usize = 8;
 
-/// More than may stand in the metadata: what is written one after the other has a stripe each.
+/// Above the inline limit, so that each sequential write gets its own stripe.
 const LENGTH_MIN: usize = 66_000;
 
-/// Objects, each another part of the same random bytes: none is like another, and all are known without being kept.
+/// Distinct objects, each a different slice of one random buffer.
 struct Objects {
     random: Bytes,
     count: usize,
@@ -43,7 +43,7 @@ impl Objects {
     }
 }
 
-/// How many chunks the books have on a disk.
+/// The number of chunks that the metadata assigns to a disk.
 fn chunks(server: &Server, disk: &str) -> Option<u64> {
     let status: Value = serde_json::from_str(&server.ask(&["status", "--json"]).0).unwrap();
     status["drives"]
@@ -53,7 +53,7 @@ fn chunks(server: &Server, disk: &str) -> Option<u64> {
         .as_u64()
 }
 
-/// Waits until data and log are as safe as they were, and holds up nobody.
+/// Waits, without blocking the task, until data and log are fully redundant.
 async fn until_redundant(server: &Server) {
     let began = Instant::now();
     loop {
@@ -68,7 +68,7 @@ async fn until_redundant(server: &Server) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_with_a_part_of_thousands_of_stripes_is_rebuilt_byte_for_byte() {
+async fn large_rebuild_is_byte_exact() {
     let mut generator = Seed::take("thousands of stripes").generator();
     let count = if long() { 20_000 } else { 3000 };
     let objects = Objects { random: seed::bytes(&mut generator, count * 16 + 2 * LENGTH_MIN), count };
@@ -83,7 +83,7 @@ async fn a_disk_with_a_part_of_thousands_of_stripes_is_rebuilt_byte_for_byte() {
     }
     assert_eq!(chunks(&server, "disk-3"), Some(count as u64), "each object has a stripe, on all six disks");
 
-    // Under the running server, which has its files open.
+    // Remove the disk while the server has its files open.
     destroy(&disks[2]);
     objects.verify(&s3, "while a disk is missing").await;
     while !server.ask(&["status"]).0.contains("disk-3: does not accept writes") {
@@ -100,18 +100,18 @@ async fn a_disk_with_a_part_of_thousands_of_stripes_is_rebuilt_byte_for_byte() {
         began.elapsed()
     };
     let (took, ()) = tokio::join!(rebuilt, objects.verify(&s3, "while it is rebuilt"));
-    eprintln!("{count} chunks were rebuilt in {took:?} beside {READERS} readers");
+    eprintln!("{count} chunks were rebuilt in {took:?} with {READERS} readers");
     assert_eq!(chunks(&server, "disk-7"), Some(count as u64));
     server.wait_until_closed(&disks[2], PATIENCE);
     let (audit, code) = server.ask(&["audit", "--physical"]);
     assert_eq!(code, 0, "{audit}");
     server.stop();
 
-    // Two others go: each stripe is decoded from the four chunks that are left, and one of them is what was rebuilt.
+    // After two more losses, decoding each stripe requires its rebuilt chunk.
     disks[2] = fresh;
     for lost in disks.drain(..2) {
         fs::remove_dir_all(lost).unwrap();
     }
     let server = Launch::server(CAIRN, &state, &disks).start();
-    objects.verify(&server.s3(), "out of what was rebuilt").await;
+    objects.verify(&server.s3(), "decoded from rebuilt chunks").await;
 }

@@ -1,5 +1,5 @@
-//! Nodes that speak another version of the protocol with each other, an earlier and a later one: neither a release that does not exist yet nor
-//! one that never was can be started, so this test says what they would say, as `docs/formats/wire.md` has it.
+//! Handshakes with older and newer wire protocol versions. No such release exists, so the test builds their messages
+//! from `docs/formats/wire.md`.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -20,13 +20,13 @@ const OF_VERSION: u8 = 1;
 
 type Greeting = [u8; GREETING_BYTES];
 
-/// A greeting of a release that does not exist. `before` is the hello that it answers.
+/// Builds a handshake message. `before` is the hello being answered, if any.
 fn greeting(cluster: &ClusterFile, version: u16, (kind, detail): (u8, u8), before: &[u8]) -> Greeting {
     let mut bytes = [0; GREETING_BYTES];
     bytes[..8].copy_from_slice(b"CairnNet");
     bytes[8..10].copy_from_slice(&version.to_be_bytes());
     (bytes[10], bytes[11]) = (kind, detail);
-    // Its id, that of whoever it answers, and a nonce that need not be one here.
+    // The sender id, the recipient id and a fixed nonce.
     bytes[23] = 99;
     if let Some(sender) = before.get(16..24) {
         bytes[24..32].copy_from_slice(sender);
@@ -39,7 +39,7 @@ fn greeting(cluster: &ClusterFile, version: u16, (kind, detail): (u8, u8), befor
     bytes
 }
 
-/// A node of another release, which refuses whoever greets it once.
+/// Emulates a node of another release that rejects one handshake.
 fn other_release(cluster: ClusterFile, version: u16, listener: TcpListener) -> JoinHandle<()> {
     std::thread::spawn(move || {
         let (mut caller, _) = listener.accept().unwrap();
@@ -50,25 +50,25 @@ fn other_release(cluster: ClusterFile, version: u16, listener: TcpListener) -> J
 }
 
 #[test]
-fn a_node_of_an_earlier_or_a_later_version_is_told_so_and_tells_it() {
+fn wire_version_mismatch_is_reported_on_both_sides() {
     let home = tempfile::tempdir().unwrap();
     let mut site = Site::new(CAIRN, home.path());
     site.must("one", "cairn init /srv/disk-1 --listen 10.0.0.1:7000");
     site.start("one");
     let cluster = ClusterFile::read(&site.path("one", "/etc/cairn/cluster.json")).unwrap();
     for version in [WIRE_VERSION - 1, WIRE_VERSION + 1] {
-        // It knocks at a node of this release, and hears which version that one speaks.
+        // Connecting to the current release returns a rejection with its version.
         let mut stream = TcpStream::connect(site.address("10.0.0.1:7000")).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         let hello = greeting(&cluster, version, (HELLO, 2), &[]);
         stream.write_all(&hello).unwrap();
         let mut answer = Vec::new();
         stream.read_to_end(&mut answer).unwrap();
-        assert_eq!(answer.len(), GREETING_BYTES, "version {version} is answered, and nothing more is said");
+        assert_eq!(answer.len(), GREETING_BYTES, "version {version} must get exactly one message");
         assert_eq!((answer[10], answer[11]), (REFUSAL, OF_VERSION));
         assert_eq!(answer[8..10], WIRE_VERSION.to_be_bytes());
 
-        // And a machine of this release that would join it is told in one line what is to be done.
+        // Joining the other release fails with a one-line error.
         let listener = TcpListener::bind(site.address("10.0.0.9:0")).unwrap();
         let token = JoinToken { cluster: cluster.clone(), seeds: vec![listener.local_addr().unwrap()] };
         let other = other_release(cluster.clone(), version, listener);

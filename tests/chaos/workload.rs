@@ -1,4 +1,4 @@
-//! A workload that remembers what it was told.
+//! A random write workload with a model of what each key may contain.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -9,44 +9,42 @@ use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-/// The bucket that everything goes to.
 pub const BUCKET: &str = "chaos";
 
-/// How many clients are busy beside something, each with so many writes between two readings of everything.
+/// Background load: the number of writers, and the writes by each between verifications.
 const BUSY_WRITERS: usize = 4;
 const BUSY_WRITES: usize = 10;
 
-/// What a key may hold: what was acknowledged last, and what was tried since without an answer.
+/// The last acknowledged value of a key, and the writes whose outcome is unknown.
 #[derive(Debug, Clone, Default)]
 struct Expected {
     acknowledged: Option<Bytes>,
     maybe: Vec<Option<Bytes>>,
 }
 
-/// What the server has acknowledged, by key.
+/// The expected contents of the bucket.
 #[derive(Debug, Default)]
 pub struct Memory {
     keys: BTreeMap<String, Expected>,
 }
 
 impl Memory {
-    /// How many keys must be there.
     pub fn acknowledged(&self) -> usize {
         self.keys.values().filter(|expected| expected.acknowledged.is_some()).count()
     }
 
-    /// The keys that must be listed, in order, once everything was read back.
+    /// The keys that a listing must return, in order. Valid after [`Self::verify`].
     pub fn keys(&self) -> Vec<String> {
         self.keys.iter().filter(|(_, expected)| expected.acknowledged.is_some()).map(|(key, _)| key.clone()).collect()
     }
 
-    /// Writes with several writers, each on keys of its own, until the server stops answering or the writes are done.
-    /// Returns how many were acknowledged.
+    /// Runs concurrent writers on disjoint keys until they finish or the server stops responding. Returns the number of
+    /// acknowledged writes.
     pub async fn write(&mut self, s3: &S3, generator: &mut StdRng, writers: usize, writes: usize) -> usize {
         self.write_through(std::slice::from_ref(s3), generator, writers, writes).await
     }
 
-    /// The same through several servers of one cluster: each writer keeps to one of them.
+    /// Like [`Self::write`], with the writers spread over several gateways.
     pub async fn write_through(
         &mut self,
         through: &[S3],
@@ -89,7 +87,7 @@ impl Memory {
             let expected = self.keys.entry(key).or_default();
             if happened {
                 acknowledged += 1;
-                // What was tried before without an answer may still happen.
+                // Earlier writes with unknown outcomes may still take effect, so keep them.
                 expected.acknowledged = body;
             } else {
                 expected.maybe.push(body);
@@ -98,8 +96,8 @@ impl Memory {
         acknowledged
     }
 
-    /// Writes, and reads everything back, for as long as something else takes; what came of that. No request may fail meanwhile. Whatever it
-    /// is must let others of its task go on, as `ask_beside` does and `ask` does not: else nobody is busy before it is over.
+    /// Writes and verifies until `task` completes, and returns its result. No request may fail. `task` must not block,
+    /// or no load would run: use `cli_async`, not `cli`.
     pub async fn busy_while<T>(
         &mut self,
         through: &[S3],
@@ -115,18 +113,18 @@ impl Memory {
         let clients = async {
             while !over.get() {
                 let acknowledged = self.write_through(through, generator, BUSY_WRITERS, BUSY_WRITES).await;
-                assert_eq!(acknowledged, BUSY_WRITERS * BUSY_WRITES, "no request fails");
+                assert_eq!(acknowledged, BUSY_WRITERS * BUSY_WRITES, "no request may fail");
                 self.verify(&through[rounds % through.len()]).await;
                 rounds += 1;
             }
         };
         let (done, ()) = tokio::join!(something, clients);
-        assert!(rounds > 0, "it was over before anybody was busy");
+        assert!(rounds > 0, "the task finished before any load ran");
         eprintln!("clients wrote and read everything {rounds} times meanwhile");
         done
     }
 
-    /// Reads everything back. What a write without an answer may have left is taken for what it is from then on.
+    /// Reads back every key. The value found resolves any unknown outcomes.
     pub async fn verify(&mut self, s3: &S3) {
         for (key, expected) in &mut self.keys {
             let answer = s3.get(BUCKET, key).await;
@@ -138,7 +136,7 @@ impl Memory {
             let fits = found == expected.acknowledged || expected.maybe.contains(&found);
             assert!(
                 fits,
-                "{key}: found {:?} bytes, acknowledged were {:?}, tried without an answer {:?}",
+                "{key}: found {:?} bytes, acknowledged {:?}, unknown outcomes {:?}",
                 found.as_ref().map(Bytes::len),
                 expected.acknowledged.as_ref().map(Bytes::len),
                 expected.maybe.iter().map(|body| body.as_ref().map(Bytes::len)).collect::<Vec<_>>()

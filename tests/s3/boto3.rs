@@ -1,4 +1,4 @@
-//! boto3 with its default integrity settings: each script is a test of its own, run against a fresh server.
+//! Runs each boto3 script against a new server, with boto3's default integrity settings.
 
 use std::path::Path;
 
@@ -20,26 +20,26 @@ fn script(name: &str) {
         .env("AWS_CONFIG_FILE", "/dev/null")
         .env("PYTHONDONTWRITEBYTECODE", "1"));
     // A script that ended early without an error would otherwise pass.
-    assert!(said.trim_end().ends_with("all of it holds"), "{said}");
+    assert!(said.trim_end().ends_with("all checks passed"), "{said}");
 }
 
 #[test]
-fn the_daily_operations() {
+fn basic_operations() {
     script("daily.py");
 }
 
 #[test]
-fn a_gibibyte_in_one_request() {
+fn one_gib_single_put() {
     script("gibibyte.py");
 }
 
 #[test]
-fn a_gibibyte_in_parts() {
+fn one_gib_multipart_transfer() {
     script("transfer.py");
 }
 
 #[test]
-fn keys_that_others_lose() {
+fn unusual_keys() {
     script("keys.py");
 }
 
@@ -59,7 +59,7 @@ fn multipart_uploads() {
 }
 
 #[test]
-fn presigned_urls_of_both_versions() {
+fn presigned_urls() {
     script("presigned.py");
 }
 
@@ -69,11 +69,11 @@ fn versions_copies_and_tags() {
 }
 
 #[test]
-fn what_is_refused() {
+fn error_responses() {
     script("refusals.py");
 }
 
 #[test]
-fn signed_addresses_of_both_versions() {
+fn presigned_url_signatures() {
     script("signatures.py");
 }

@@ -1,17 +1,17 @@
-"""Runs ceph/s3-tests against fresh servers and writes what came of each test.
+"""Runs ceph/s3-tests against new servers and records the result of each test.
 
     git clone https://github.com/ceph/s3-tests
     cargo build --release --locked --ignore-rust-version --bin cairn
     python3 tests/s3/ceph_s3_tests.py PATH/TO/s3-tests [--compare tests/s3/ceph_s3_tests.tsv] [-k EXPRESSION]
 
-The tests are divided among as many servers as `--jobs` says. Each server is a `cairn dev` on a directory of its own, so no
-test sees the buckets of another one that runs beside it. `--endpoint URL` uses a server that runs already, with the key
+The tests are divided among `--jobs` servers. Each server is a `cairn dev` with its own directory, so concurrent tests do
+not see each other's buckets. `--endpoint URL` uses an existing server instead, with the root key
 in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
 
-The suite wants several users (main, alt, tenant, iam, ...). They are made with the root key before the tests begin, none of
-them root itself. Nothing else is done for any test.
+The suite needs several users (main, alt, tenant, iam, ...). They are created as ordinary users before the tests start.
+There is no other setup and no per-test workaround.
 
-Written below `--out` (default: target/ceph-s3-tests): `table.tsv` with a line for each test, the servers' logs and pytest's
+Output goes to `--out` (default: target/ceph-s3-tests): `table.tsv` with a line for each test, the servers' logs and pytest's
 reports. The pinned clients are installed there, too, once. The exit code is 0, or 1 if `--compare` found a test that passed
 before and does not pass now, or 2 if the suite could not be run.
 """
@@ -33,7 +33,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 FILES = ["s3tests/functional/test_s3.py", "s3tests/functional/test_headers.py"]
 
-# What the goal of the conformance run leaves out: these features have no place in Cairn yet, or never will.
+# Features that are excluded from the conformance count.
 LEFT_OUT = {
     "logging": ["bucket_logging", "bucket_logging_cleanup", "fails_without_logging_rollover"],
     "lifecycle": ["lifecycle", "lifecycle_expiration", "lifecycle_transition"],
@@ -43,11 +43,11 @@ LEFT_OUT = {
 # The versions that the suite runs with. boto3 is pinned in requirements.txt, as for the other tests.
 PINNED = ["pytest==8.4.2", "pytest-timeout==2.4.0"]
 
-# How long a server may take to start. Far more than it takes.
+# A generous limit on server startup.
 START_SECONDS = 60
 
 
-# What the suite calls the server's keys.
+# The master key names that the suite uses.
 MASTER_KEYS = ["testkey-1", "testkey-2"]
 
 
@@ -56,7 +56,7 @@ class CannotRun(Exception):
 
 
 def environment(out, checkout):
-    """The Python that has what the suite needs: an environment below `out`, made again when a pin changes."""
+    """Returns a Python with the suite's dependencies, installed below `out` and reinstalled when a pin changes."""
     wanted = (ROOT / "tests/s3/requirements.txt").read_text() + "\n".join(PINNED) + "\n"
     python, stamp = out / "venv/bin/python", out / "installed.txt"
     if not stamp.exists() or stamp.read_text() != wanted:
@@ -72,7 +72,7 @@ def environment(out, checkout):
 
 
 def run(command, **options):
-    """Runs a program to its end and gives back what it printed."""
+    """Runs a program and returns its stdout."""
     done = subprocess.run([str(word) for word in command], capture_output=True, text=True, **options)
     if done.returncode != 0:
         raise CannotRun(f"{command[0]} ended with {done.returncode}: {(done.stderr or done.stdout).strip()[-2000:]}")
@@ -81,28 +81,28 @@ def run(command, **options):
 
 @contextlib.contextmanager
 def server(binary, log):
-    """A fresh `cairn dev`: its endpoint and its root key. Ended by its pid, and its directory removed."""
-    with tempfile.TemporaryDirectory(prefix="cairn-s3-tests-") as home, open(log, "w") as said:
+    """Runs a temporary `cairn dev` and yields its endpoint and root key."""
+    with tempfile.TemporaryDirectory(prefix="cairn-s3-tests-") as home, open(log, "w") as output:
         data = Path(home) / "data"
         data.mkdir(mode=0o700)
         keys = [f"{name} {base64.b64encode(os.urandom(32)).decode()}\n" for name in MASTER_KEYS]
         (data / "master.keys").write_text("".join(keys))
         child = subprocess.Popen(
-            [binary, "dev", "--dir", data, "--listen", "127.0.0.1:0"], stdout=subprocess.PIPE, stderr=said, text=True
+            [binary, "dev", "--dir", data, "--listen", "127.0.0.1:0"], stdout=subprocess.PIPE, stderr=output, text=True
         )
-        giving_up = threading.Timer(START_SECONDS, child.kill)
-        giving_up.start()
+        watchdog = threading.Timer(START_SECONDS, child.kill)
+        watchdog.start()
         try:
             found = next((match for line in child.stdout if (match := re.search(r"http://\S+", line))), None)
-            giving_up.cancel()
+            watchdog.cancel()
             if found is None:
                 raise CannotRun(f"{binary} did not come up; see {log}")
-            # The pipe is read on, so that the server never waits for a full one.
+            # Drain the pipe so that the server never blocks on it.
             threading.Thread(target=child.stdout.read, daemon=True).start()
             key = json.loads((data / "credentials.json").read_text())
             yield found.group(), key["access_key"], key["secret_key"]
         finally:
-            giving_up.cancel()
+            watchdog.cancel()
             child.send_signal(signal.SIGTERM)
             try:
                 child.wait(timeout=30)
@@ -111,7 +111,7 @@ def server(binary, log):
                 child.wait()
 
 
-# Makes a user with the root key, and asks as that user for the owner that listings name. Run by the suite's own Python.
+# Creates a user and looks up its owner id. Runs in the suite's Python environment.
 MAKE_USER = """
 import json, sys
 import boto3, requests
@@ -121,9 +121,9 @@ endpoint = sys.argv[1]
 root = boto3.session.Session().get_credentials()
 request = AWSRequest("POST", endpoint + "/.cairn/v1/users", data=b"", headers={"x-amz-content-sha256": "UNSIGNED-PAYLOAD"})
 SigV4Auth(root, "s3", "us-east-1").add_auth(request)
-answer = requests.post(request.url, headers=dict(request.headers), data=b"")
-answer.raise_for_status()
-user = answer.json()
+response = requests.post(request.url, headers=dict(request.headers), data=b"")
+response.raise_for_status()
+user = response.json()
 keys = {"aws_access_key_id": user["access_key"], "aws_secret_access_key": user["secret_key"]}
 s3 = boto3.client("s3", endpoint_url=endpoint, region_name="us-east-1", **keys)
 print(json.dumps({**user, "owner": s3.list_buckets()["Owner"]}))
@@ -131,7 +131,7 @@ print(json.dumps({**user, "owner": s3.list_buckets()["Owner"]}))
 
 
 def write_config(path, python, endpoint, access_key, secret_key):
-    """The suite's configuration file. Owners are asked for, because tests compare them with what listings say."""
+    """Writes the suite's configuration, including the owner ids that tests compare with listings."""
     known = {"AWS_ACCESS_KEY_ID": access_key, "AWS_SECRET_ACCESS_KEY": secret_key, "AWS_CONFIG_FILE": os.devnull}
 
     def user(name):
@@ -163,7 +163,7 @@ def write_config(path, python, endpoint, access_key, secret_key):
 
 
 def collect(python, checkout, config, chosen):
-    """The names of the tests, in the suite's order; `chosen` is what pytest chooses by."""
+    """The names of the tests, in the suite's order; `chosen` holds pytest's selection arguments."""
     command = [python, "-m", "pytest", "--collect-only", "-q", *chosen, *FILES]
     done = subprocess.run(
         [str(word) for word in command], cwd=checkout, env=suite_environment(config), capture_output=True, text=True
@@ -174,21 +174,21 @@ def collect(python, checkout, config, chosen):
 
 
 def suite_environment(config):
-    """The environment of the suite: no settings of the person who runs it."""
+    """The suite's environment, without the caller's AWS settings."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
     return {**kept, "S3TEST_CONF": str(config), "AWS_CONFIG_FILE": os.devnull, "PYTHONDONTWRITEBYTECODE": "1"}
 
 
 def run_share(python, checkout, config, names, report, seconds, plugins, running):
-    """Runs some of the tests against one server; the process is added to those that run."""
-    # Marks that the suite forgot to declare, and its own deprecations, are none of our business.
+    """Runs some of the tests against one server; the process is appended to `running`."""
+    # Ignore the suite's warnings about undeclared marks and deprecations.
     command = [
         python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-W", "ignore", *plugins,
         f"--timeout={seconds}", f"--junitxml={report}", "-o", "junit_logging=no", *names,
     ]  # fmt: skip
-    with open(report.with_suffix(".log"), "w") as said:
+    with open(report.with_suffix(".log"), "w") as output:
         child = subprocess.Popen(
-            [str(word) for word in command], cwd=checkout, env=suite_environment(config), stdout=said, stderr=said
+            [str(word) for word in command], cwd=checkout, env=suite_environment(config), stdout=output, stderr=output
         )
         running.append(child)
         code = child.wait()
@@ -203,23 +203,23 @@ def first_line(text):
 
 
 def read_report(report):
-    """Each test's result and reason. A test whose clean-up failed did not pass: it left something that cannot go."""
+    """Each test's result and reason. A test whose cleanup failed does not count as passed."""
     results = {}
     for case in xml.parse(report).iter("testcase"):
         name = f"{case.get('classname').rsplit('.', 1)[-1]}::{case.get('name')}"
         result = ("passed", "")
-        for kind, said in (("skipped", "skipped"), ("error", "error"), ("failure", "failed")):
+        for kind, label in (("skipped", "skipped"), ("error", "error"), ("failure", "failed")):
             found = case.find(kind)
             if found is not None:
-                result = (said, first_line(found.get("message")) or first_line(found.text))
-        # A test that failed and then could not clean up stands there twice: the failure is what matters.
+                result = (label, first_line(found.get("message")) or first_line(found.text))
+        # A test that fails both its body and its cleanup appears twice. Keep the failure.
         if name not in results or results[name][0] != "failed":
             results[name] = result
     return results
 
 
 def read_table(path):
-    """An earlier table: the result of each test, and why it does not pass, if somebody found out."""
+    """Reads the result and reason of each test from an earlier table."""
     lines = path.read_text().splitlines()[1:]
     return {name: (result, why) for name, result, why in (line.split("\t") for line in lines)}
 
@@ -231,7 +231,7 @@ def short(name):
 
 
 def summary(names, results, groups):
-    """How many tests had which result, without those that the goal leaves out, and those for themselves."""
+    """Result counts per file, with the excluded features counted separately."""
     def count(some):
         counted = collections.Counter(results[name][0] for name in some)
         return f"{counted['passed']} of {len(some)} passed" + "".join(
@@ -255,42 +255,42 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("checkout", type=Path, help="a checkout of ceph/s3-tests")
     parser.add_argument("--cairn", type=Path, default=ROOT / "target/release/cairn", help="the program under test")
-    parser.add_argument("--endpoint", help="a server that runs already, in place of fresh ones")
-    parser.add_argument("--jobs", type=int, default=2, help="how many servers, each with its share of the tests")
+    parser.add_argument("--endpoint", help="use this existing server instead of starting new ones")
+    parser.add_argument("--jobs", type=int, default=2, help="number of servers to divide the tests among")
     parser.add_argument("--timeout", type=int, default=60, metavar="SECONDS", help="for each test")
     parser.add_argument("--out", type=Path, default=ROOT / "target/ceph-s3-tests")
     parser.add_argument("--compare", type=Path, metavar="TABLE", help="an earlier table; regressions are listed")
-    parser.add_argument("--without-left-out", action="store_true", help="not the tests that the goal leaves out")
-    parser.add_argument("--again", type=Path, metavar="TABLE", help="only those that did not pass there; others are taken over")
-    parser.add_argument("-k", metavar="EXPRESSION", help="only these tests, as pytest chooses")
+    parser.add_argument("--without-left-out", action="store_true", help="skip the tests of excluded features")
+    parser.add_argument("--again", type=Path, metavar="TABLE", help="rerun only the tests that did not pass in TABLE")
+    parser.add_argument("-k", metavar="EXPRESSION", help="select tests, as with pytest -k")
     parser.add_argument("-p", metavar="PLUGIN", action="append", default=[], help="a plugin for pytest")
-    asked = parser.parse_args()
-    # Ended from outside, the servers still end and their directories go.
+    args = parser.parse_args()
+    # Stop the servers and remove their directories on SIGTERM, too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(2))
     try:
-        return conform(asked)
+        return conform(args)
     except CannotRun as error:
         print(f"ceph_s3_tests: {error}", file=sys.stderr)
         return 2
 
 
-def conform(asked):
-    """Runs what was asked for, and says what came of it; the exit code."""
-    checkout, out = asked.checkout.resolve(), asked.out.resolve()
+def conform(args):
+    """Runs the selected tests, prints a summary and returns the exit code."""
+    checkout, out = args.checkout.resolve(), args.out.resolve()
     if not (checkout / FILES[0]).exists():
         raise CannotRun(f"{checkout} is not a checkout of ceph/s3-tests")
     out.mkdir(parents=True, exist_ok=True)
     python = environment(out, checkout)
-    jobs = 1 if asked.endpoint else asked.jobs
-    chosen = ["-k", asked.k] if asked.k else []
-    plugins = [word for plugin in asked.p for word in ("-p", plugin)]
+    jobs = 1 if args.endpoint else args.jobs
+    chosen = ["-k", args.k] if args.k else []
+    plugins = [word for plugin in args.p for word in ("-p", plugin)]
     with contextlib.ExitStack() as servers:
         configs = []
         for job in range(jobs):
-            if asked.endpoint:
-                reach = (asked.endpoint, os.environ["AWS_ACCESS_KEY_ID"], os.environ["AWS_SECRET_ACCESS_KEY"])
+            if args.endpoint:
+                reach = (args.endpoint, os.environ["AWS_ACCESS_KEY_ID"], os.environ["AWS_SECRET_ACCESS_KEY"])
             else:
-                reach = servers.enter_context(server(asked.cairn.resolve(), out / f"server-{job}.log"))
+                reach = servers.enter_context(server(args.cairn.resolve(), out / f"server-{job}.log"))
             configs.append(out / f"s3tests-{job}.conf")
             write_config(configs[-1], python, *reach)
         names = collect(python, checkout, configs[0], chosen)
@@ -298,9 +298,9 @@ def conform(asked):
         for group, marks in LEFT_OUT.items():
             groups[group] = set(collect(python, checkout, configs[0], [*chosen, "-m", " or ".join(marks)])) - taken
             taken |= groups[group]
-        if asked.without_left_out:
+        if args.without_left_out:
             names, groups = [name for name in names if name not in taken], {}
-        before = read_table(asked.again) if asked.again else {}
+        before = read_table(args.again) if args.again else {}
         kept = {name: before[short(name)] for name in names if before.get(short(name), ("",))[0] == "passed"}
         everything, names = names, [name for name in names if name not in kept]
         reports = [out / f"report-{job}.xml" for job in range(jobs)]
@@ -308,7 +308,7 @@ def conform(asked):
 
         def share(job):
             try:
-                run_share(python, checkout, configs[job], names[job::jobs], reports[job], asked.timeout, plugins, running)
+                run_share(python, checkout, configs[job], names[job::jobs], reports[job], args.timeout, plugins, running)
             except CannotRun as error:
                 failures.append(error)
 
@@ -331,9 +331,9 @@ def conform(asked):
     groups = {group: {short(name) for name in some} for group, some in groups.items()}
     missing = [name for name in names if name not in results]
     if missing:
-        raise CannotRun(f"{len(missing)} tests have no result, {missing[0]} for one")
+        raise CannotRun(f"{len(missing)} tests have no result, including {missing[0]}")
 
-    earlier = read_table(asked.compare) if asked.compare else {}
+    earlier = read_table(args.compare) if args.compare else {}
     table = ["test\tresult\treason"]
     for name in names:
         result, reason = results[name]
@@ -343,8 +343,8 @@ def conform(asked):
     print(f"each test: {out / 'table.tsv'}")
     regressions = [name for name in names if earlier.get(name, ("",))[0] == "passed" and results[name][0] != "passed"]
     gained = [name for name in names if earlier.get(name, ("passed",))[0] != "passed" and results[name][0] == "passed"]
-    if asked.compare:
-        print(f"{len(gained)} pass that did not, {len(regressions)} do not pass that did")
+    if args.compare:
+        print(f"{len(gained)} newly passing, {len(regressions)} regressions")
         for name in regressions:
             print(f"  regression: {name}: {results[name][0]}: {results[name][1]}")
     return 1 if regressions else 0

@@ -1,12 +1,12 @@
-"""Writes docs/s3-tests.md from the table of a run and from the reasons that somebody found out.
+"""Writes docs/s3-tests.md from a run's results and the recorded reasons for failures.
 
     python3 tests/s3/ceph_s3_tests.py PATH/TO/s3-tests --without-left-out
     cp target/ceph-s3-tests/table.tsv tests/s3/ceph_s3_tests.tsv
     python3 tests/s3/ceph_s3_tests_doc.py [--check]
 
 `ceph_s3_tests.reasons.tsv` has a line for each test that does not pass, or for many tests with the pattern of their names
-between slashes. Exit code 1 if a test does not pass and nobody said why, if a reason is left of a test that passes, or, with
-`--check`, if the page is not what would be written.
+between slashes. Exit code 1 if a test fails without a recorded reason, if a passing test still has one, or, with
+`--check`, if the page is out of date.
 """
 import re
 import sys
@@ -26,20 +26,20 @@ what passed there and does not pass now. Where a reason names AWS, it is what it
 tried.
 """
 
-# What is to be known of the table as it stands. It changes with the table.
+# Update this note together with the results table.
 NOTE = """
 This is one whole run, of 23 December 2026.
 """
 
 
 def read(name, columns):
-    """The lines of a table without its head."""
+    """The rows of a table, without its header."""
     lines = (HERE / name).read_text().splitlines()[1:]
     return [tuple((line.split("\t") + [""] * columns)[:columns]) for line in lines if line]
 
 
 class Reasons:
-    """Why tests do not pass: by name, or by patterns, of which the first that fits counts."""
+    """Why tests do not pass: by name, or by patterns, where the first match wins."""
 
     def __init__(self):
         self.exact, self.patterns, self.used = {}, [], set()
@@ -50,7 +50,7 @@ class Reasons:
                 self.exact[name] = (group, why)
 
     def of(self, name):
-        """The group and the reason of a test; none where nobody found out."""
+        """The group and the reason of a test; None if no reason is recorded."""
         if name in self.exact:
             self.used.add(name)
             return self.exact[name]
@@ -58,7 +58,7 @@ class Reasons:
 
 
 def wrapped(names):
-    """Names as lines of a paragraph."""
+    """Wraps test names into lines."""
     lines, line = [], ""
     for name in names:
         word = f"`{name.removeprefix('test_')}`"
@@ -71,15 +71,15 @@ def wrapped(names):
 
 
 def counted(results):
-    """How many of a file's tests had which result, in words."""
+    """A summary of one file's results."""
     kinds = [result for _, result in results]
     passed, skipped = kinds.count("passed"), kinds.count("skipped")
     return f"**{passed} of {len(kinds)} pass**, {skipped} are skipped by the suite itself, {len(kinds) - passed - skipped} do not pass"
 
 
 def page():
-    """The page, and what is wrong with the reasons."""
-    files, reasons, groups, single, complaints = {}, Reasons(), {}, [], []
+    """Returns the page and a list of problems with the reasons."""
+    files, reasons, groups, single, problems = {}, Reasons(), {}, [], []
     for test, result, _ in read("ceph_s3_tests.tsv", 3):
         file, name = test.split("::", 1)
         files.setdefault(file, []).append((name, result))
@@ -87,14 +87,14 @@ def page():
             continue
         found = reasons.of(name)
         if found is None:
-            complaints.append(f"nobody said why {name} does not pass")
+            problems.append(f"no reason is recorded for {name}")
             continue
         group, why = found
         if group:
             groups.setdefault((group, why), []).append(name)
         else:
             single.append((name, why))
-    complaints += [f"{name} has a reason and passes" for name in reasons.exact if name not in reasons.used]
+    problems += [f"{name} has a reason and passes" for name in reasons.exact if name not in reasons.used]
     lines = [HEAD + NOTE, *(f"- `{file}.py`: {counted(results)}." for file, results in files.items()), ""]
     lines += ["| Reason | Tests | |", "|---|---|---|"]
     lines += [f"| {group} | {len(names)} | {why} |" for (group, why), names in groups.items()]
@@ -102,18 +102,18 @@ def page():
     lines += [f"| `{name}` | {why} |" for name, why in single]
     for (group, why), names in groups.items():
         lines += ["", f"## {group}", "", f"{why[0].upper()}{why[1:]}.", "", *wrapped(names)]
-    return "\n".join(lines) + "\n", complaints
+    return "\n".join(lines) + "\n", problems
 
 
 def main():
-    text, complaints = page()
+    text, problems = page()
     if sys.argv[1:] == ["--check"]:
         if PAGE.read_text() != text:
-            complaints.append(f"{PAGE.name} is not what its table says; write it with {Path(__file__).name}")
+            problems.append(f"{PAGE.name} is out of date; regenerate it with {Path(__file__).name}")
     else:
         PAGE.write_text(text)
-    print("\n".join(complaints or ["all of it holds"]))
-    return 1 if complaints else 0
+    print("\n".join(problems or ["all checks passed"]))
+    return 1 if problems else 0
 
 
 if __name__ == "__main__":

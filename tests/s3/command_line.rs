@@ -1,4 +1,4 @@
-//! aws-cli, as the README's tour uses it.
+//! aws-cli, used as in the README.
 
 use std::fs;
 use std::io::{BufReader, BufWriter, Read, Write};
@@ -26,11 +26,11 @@ fn aws(server: &Server) -> Option<Command> {
 }
 
 #[test]
-fn a_tree_of_a_thousand_files_goes_up_and_comes_down() {
+fn sync_round_trips_a_thousand_files() {
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
     let Some(mut make) = aws(&server) else { return };
-    let aws = || aws(&server).expect("the clients are there: the first command was made");
+    let aws = || aws(&server).expect("the clients are installed");
     run(make.args(["s3", "mb", "s3://tree"]));
     let mut generator = Seed::take("a tree goes up and comes down").generator();
     let (up, down) = (home.path().join("up"), home.path().join("down"));
@@ -42,10 +42,10 @@ fn a_tree_of_a_thousand_files_goes_up_and_comes_down() {
     }
     run(aws().args(["s3", "sync", "--only-show-errors"]).arg(&up).arg("s3://tree/t"));
     run(aws().args(["s3", "sync", "--only-show-errors", "s3://tree/t"]).arg(&down));
-    assert!(tree(&up) == tree(&down), "what came down is not what went up");
+    assert!(tree(&up) == tree(&down), "the downloaded tree differs");
     let listed = run(aws().args(["s3", "ls", "--recursive", "s3://tree"]));
     assert_eq!(listed.lines().count(), 1000);
-    // A second sync finds nothing to do: sizes and times are given back as they should be.
+    // A second sync is a no-op only if sizes and times are reported correctly.
     let again = run(aws().args(["s3", "sync"]).arg(&up).arg("s3://tree/t"));
     assert_eq!(again.trim(), "");
     run(aws().args(["s3", "rm", "--recursive", "--only-show-errors", "s3://tree"]));
@@ -55,7 +55,6 @@ fn a_tree_of_a_thousand_files_goes_up_and_comes_down() {
     assert_eq!(run(aws().args(["s3", "ls"])).trim(), "");
 }
 
-/// The SHA-256 of a file.
 fn sha256(path: &Path) -> String {
     let mut file = BufReader::new(fs::File::open(path).unwrap());
     let (mut hash, mut block) = (Sha256::new(), vec![0; 1 << 20]);
@@ -68,11 +67,11 @@ fn sha256(path: &Path) -> String {
 }
 
 #[test]
-fn a_gibibyte_goes_up_and_comes_down_in_parts() {
+fn one_gib_round_trips_in_parts() {
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
     let Some(mut make) = aws(&server) else { return };
-    let aws = || aws(&server).expect("the clients are there: the first command was made");
+    let aws = || aws(&server).expect("the clients are installed");
     run(make.args(["s3", "mb", "s3://large"]));
     let (up, down) = (home.path().join("up"), home.path().join("down"));
     let mut generator = Seed::take("a gibibyte goes up and comes down").generator();
@@ -83,11 +82,11 @@ fn a_gibibyte_goes_up_and_comes_down_in_parts() {
     file.into_inner().unwrap();
     run(aws().args(["s3", "cp", "--only-show-errors"]).arg(&up).arg("s3://large/gibibyte"));
     let head = run(aws().args(["s3api", "head-object", "--bucket", "large", "--key", "gibibyte", "--query", "ETag"]));
-    // aws-cli's parts have 8 MiB.
-    assert!(head.contains("-128"), "it did not go up in parts: {head}");
+    // aws-cli uses 8 MiB parts.
+    assert!(head.contains("-128"), "the upload was not multipart: {head}");
     run(aws().args(["s3", "cp", "--only-show-errors", "s3://large/gibibyte"]).arg(&down));
     assert_eq!(sha256(&up), sha256(&down));
-    // On the server: a move is a copy and a delete.
+    // A move is a server-side copy and a delete.
     run(aws().args(["s3", "mv", "--only-show-errors", "s3://large/gibibyte", "s3://large/moved"]));
     let listed = run(aws().args(["s3", "ls", "s3://large"]));
     assert!(listed.contains("1073741824 moved") && listed.lines().count() == 1, "{listed}");
@@ -95,7 +94,7 @@ fn a_gibibyte_goes_up_and_comes_down_in_parts() {
 }
 
 #[test]
-fn a_wrong_key_and_no_key_are_refused() {
+fn wrong_and_missing_keys_are_rejected() {
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
     let Some(mut wrong) = aws(&server) else { return };

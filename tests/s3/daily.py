@@ -1,4 +1,4 @@
-"""What an application does every day: buckets, objects, ranges, metadata, checksums, deletes, presigned URLs."""
+"""Basic operations: buckets, objects, ranges, metadata, checksums, deletes and presigned URLs."""
 import hashlib
 import sys
 import urllib.error
@@ -15,7 +15,7 @@ s3 = boto3.client(
 )
 
 
-def refused(code, status, call, **arguments):
+def expect_error(code, status, call, **arguments):
     try:
         call(**arguments)
     except ClientError as error:
@@ -29,10 +29,10 @@ def refused(code, status, call, **arguments):
 s3.create_bucket(Bucket="daily")
 s3.head_bucket(Bucket="daily")
 assert [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]] == ["daily"]
-refused("404", 404, s3.head_bucket, Bucket="nowhere")
-refused("NoSuchBucket", 404, s3.list_objects_v2, Bucket="nowhere")
+expect_error("404", 404, s3.head_bucket, Bucket="nowhere")
+expect_error("NoSuchBucket", 404, s3.list_objects_v2, Bucket="nowhere")
 
-# Sizes around every border: empty, packed, the largest packed, one extent, two extents, more than the row names.
+# Sizes around each layout boundary: empty, packed, largest packed, one extent, two extents, and more extents than fit in the row.
 MIB = 1 << 20
 for size in [0, 1, 4095, 4096, 4097, 65536, MIB - 1, MIB, MIB + 1, 5 * MIB, 16 * MIB - 1, 16 * MIB, 16 * MIB + 1, 40 * MIB]:
     body = hashlib.shake_256(str(size).encode()).digest(size)
@@ -52,9 +52,9 @@ for asked, wanted in [("bytes=0-0", body[:1]), ("bytes=5-", body[5:]), ("bytes=-
     assert got["ResponseMetadata"]["HTTPStatusCode"] == 206
     start = len(body) - len(wanted) if wanted != body[:1] else 0
     assert got["ContentRange"] == f"bytes {start}-{start + len(wanted) - 1}/{len(body)}"
-refused("InvalidRange", 416, s3.get_object, Bucket="daily", Key="range", Range="bytes=300000-")
+expect_error("InvalidRange", 416, s3.get_object, Bucket="daily", Key="range", Range="bytes=300000-")
 
-# Metadata and headers come back as they were given; an overwrite replaces all of them.
+# Metadata and headers are returned unchanged. An overwrite replaces all of them.
 s3.put_object(
     Bucket="daily", Key="meta", Body=b"x", ContentType="text/plain; charset=utf-8", CacheControl="max-age=60",
     ContentDisposition='attachment; filename="x"', ContentEncoding="gzip", ContentLanguage="de",
@@ -68,7 +68,7 @@ s3.put_object(Bucket="daily", Key="meta", Body=b"y")
 head = s3.head_object(Bucket="daily", Key="meta")
 assert head["Metadata"] == {} and "CacheControl" not in head and head["ContentType"] == "binary/octet-stream"
 
-# Checksums: computed by the client in a header or a trailer, verified by the server, given back on request.
+# Checksums: sent in a header or a trailer, verified by the server, and returned on request.
 for kind in ["CRC32", "CRC32C", "SHA1", "SHA256", "CRC64NVME"]:
     try:
         s3.put_object(Bucket="daily", Key=f"sum/{kind}", Body=b"summed", ChecksumAlgorithm=kind)
@@ -77,17 +77,17 @@ for kind in ["CRC32", "CRC32C", "SHA1", "SHA256", "CRC64NVME"]:
     head = s3.head_object(Bucket="daily", Key=f"sum/{kind}", ChecksumMode="ENABLED")
     assert head.get(f"Checksum{kind}"), head
     assert s3.get_object(Bucket="daily", Key=f"sum/{kind}", ChecksumMode="ENABLED")["Body"].read() == b"summed"
-refused("BadDigest", 400, s3.put_object, Bucket="daily", Key="bad", Body=b"x", ContentMD5="1B2M2Y8AsgTpgAmY7PhCfg==")
-refused("BadDigest", 400, s3.put_object, Bucket="daily", Key="bad", Body=b"x", ChecksumCRC32="AAAAAA==")
-refused("404", 404, s3.head_object, Bucket="daily", Key="bad")
+expect_error("BadDigest", 400, s3.put_object, Bucket="daily", Key="bad", Body=b"x", ContentMD5="1B2M2Y8AsgTpgAmY7PhCfg==")
+expect_error("BadDigest", 400, s3.put_object, Bucket="daily", Key="bad", Body=b"x", ChecksumCRC32="AAAAAA==")
+expect_error("404", 404, s3.head_object, Bucket="daily", Key="bad")
 
 # Conditions.
 put = s3.put_object(Bucket="daily", Key="once", Body=b"1", IfNoneMatch="*")
-refused("PreconditionFailed", 412, s3.put_object, Bucket="daily", Key="once", Body=b"2", IfNoneMatch="*")
+expect_error("PreconditionFailed", 412, s3.put_object, Bucket="daily", Key="once", Body=b"2", IfNoneMatch="*")
 s3.put_object(Bucket="daily", Key="once", Body=b"3", IfMatch=put["ETag"])
-refused("PreconditionFailed", 412, s3.put_object, Bucket="daily", Key="once", Body=b"4", IfMatch=put["ETag"])
+expect_error("PreconditionFailed", 412, s3.put_object, Bucket="daily", Key="once", Body=b"4", IfMatch=put["ETag"])
 assert s3.get_object(Bucket="daily", Key="once")["Body"].read() == b"3"
-refused("304", 304, s3.get_object, Bucket="daily", Key="once", IfNoneMatch=s3.head_object(Bucket="daily", Key="once")["ETag"])
+expect_error("304", 304, s3.get_object, Bucket="daily", Key="once", IfNoneMatch=s3.head_object(Bucket="daily", Key="once")["ETag"])
 
 # Presigned URLs, and requests without a signature.
 url = s3.generate_presigned_url("get_object", Params={"Bucket": "daily", "Key": "once"}, ExpiresIn=60)
@@ -102,13 +102,13 @@ for tampered in [url.split("?")[0], url.replace("presigned", "other")]:
     except urllib.error.HTTPError as error:
         assert error.code == 403, error.code
 
-# Deletes: one, many, what is not there, and a bucket that still holds something.
-refused("BucketNotEmpty", 409, s3.delete_bucket, Bucket="daily")
+# Deletes: single, batch, a missing key, and a non-empty bucket.
+expect_error("BucketNotEmpty", 409, s3.delete_bucket, Bucket="daily")
 s3.delete_object(Bucket="daily", Key="was never there")
 keys = [item["Key"] for page in s3.get_paginator("list_objects_v2").paginate(Bucket="daily") for item in page["Contents"]]
 deleted = s3.delete_objects(Bucket="daily", Delete={"Objects": [{"Key": key} for key in keys + ["nor this"]]})
 assert sorted(item["Key"] for item in deleted["Deleted"]) == sorted(keys + ["nor this"]) and "Errors" not in deleted
-refused("NoSuchKey", 404, s3.get_object, Bucket="daily", Key="once")
+expect_error("NoSuchKey", 404, s3.get_object, Bucket="daily", Key="once")
 s3.delete_bucket(Bucket="daily")
-refused("NoSuchBucket", 404, s3.put_object, Bucket="daily", Key="x", Body=b"")
-print("all of it holds")
+expect_error("NoSuchBucket", 404, s3.put_object, Bucket="daily", Key="x", Body=b"")
+print("all checks passed")

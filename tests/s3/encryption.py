@@ -1,4 +1,4 @@
-"""Encryption as boto3 asks for it: by requests, in signed addresses, as fields of forms, and by buckets."""
+"""Server-side encryption through boto3: request headers, presigned URLs, POST forms and bucket defaults."""
 import base64
 import hashlib
 import io
@@ -17,7 +17,7 @@ THEIRS = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "0" * 32}
 OTHER = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "1" * 32}
 
 
-def refused(code, status, call, **arguments):
+def expect_error(code, status, call, **arguments):
     try:
         call(Bucket="secret", **arguments)
     except ClientError as error:
@@ -37,16 +37,16 @@ for method in ["AES256", "aws:kms"]:
     got = read("ours")
     assert (got["ServerSideEncryption"], got["Body"].read()) == (method, b"text")
 assert read("ours")["SSEKMSKeyId"].startswith("key-")
-refused("KMS.NotFoundException", 400, s3.put_object, Key="k", Body=b"x", ServerSideEncryption="aws:kms", SSEKMSKeyId="none")
+expect_error("KMS.NotFoundException", 400, s3.put_object, Key="k", Body=b"x", ServerSideEncryption="aws:kms", SSEKMSKeyId="none")
 
-# A customer's key, also through the manager, which cuts what is long into parts.
+# SSE-C, also through the transfer manager, which uses multipart uploads.
 body = bytes(range(256)) * 80_000
 s3.upload_fileobj(io.BytesIO(body), "secret", "theirs", ExtraArgs=THEIRS)
 found = io.BytesIO()
 s3.download_fileobj("secret", "theirs", found, ExtraArgs=THEIRS)
 assert found.getvalue() == body
-refused("InvalidRequest", 400, s3.get_object, Key="theirs")
-refused("InvalidRequest", 400, s3.get_object, Key="theirs", **OTHER)
+expect_error("InvalidRequest", 400, s3.get_object, Key="theirs")
+expect_error("InvalidRequest", 400, s3.get_object, Key="theirs", **OTHER)
 source = {f"CopySource{name}": value for name, value in THEIRS.items()}
 s3.copy_object(Bucket="secret", Key="copy", CopySource={"Bucket": "secret", "Key": "theirs"}, **source, **OTHER)
 assert read("copy", **OTHER)["Body"].read() == body
@@ -55,31 +55,31 @@ upload = {"Key": "parts", "UploadId": s3.create_multipart_upload(Bucket="secret"
 s3.upload_part(Bucket="secret", PartNumber=1, Body=b"x", **upload, **THEIRS)
 
 
-def encoded(asked):
+def encoded(arguments):
     """boto3 encodes the key for most operations, and not for this one."""
-    key = asked["SSECustomerKey"].encode()
+    key = arguments["SSECustomerKey"].encode()
     md5 = base64.b64encode(hashlib.md5(key).digest()).decode()
     return {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": base64.b64encode(key).decode(), "SSECustomerKeyMD5": md5}
 
 
-for asked in [encoded(THEIRS), {}]:
-    assert len(s3.list_parts(Bucket="secret", **upload, **asked)["Parts"]) == 1
-refused("InvalidRequest", 400, s3.list_parts, **upload, **encoded(OTHER))
+for arguments in [encoded(THEIRS), {}]:
+    assert len(s3.list_parts(Bucket="secret", **upload, **arguments)["Parts"]) == 1
+expect_error("InvalidRequest", 400, s3.list_parts, **upload, **encoded(OTHER))
 s3.abort_multipart_upload(Bucket="secret", **upload)
 
-# There is no key service whose calls a bucket key would save.
+# Bucket keys have no effect, because there is no external key service.
 s3.put_object(Bucket="secret", Key="ours", Body=b"x", ServerSideEncryption="aws:kms", BucketKeyEnabled=True)
 
-# What is not built says so, and nothing is kept in plain that was to be encrypted.
-for asked in [
+# Unsupported options are rejected instead of storing plaintext.
+for arguments in [
     {"ServerSideEncryption": "aws:kms:dsse"},
     {"ServerSideEncryption": "aws:kms", "SSEKMSEncryptionContext": "e30="},
 ]:
-    refused("NotImplemented", 501, s3.put_object, Key="k", Body=b"x", **asked)
-    refused("NotImplemented", 501, s3.create_multipart_upload, Key="k", **asked)
-refused("404", 404, s3.head_object, Key="k")
+    expect_error("NotImplemented", 501, s3.put_object, Key="k", Body=b"x", **arguments)
+    expect_error("NotImplemented", 501, s3.create_multipart_upload, Key="k", **arguments)
+expect_error("404", 404, s3.head_object, Key="k")
 
-# Signed addresses carry the wish in their query or demand it as a header, forms as a field.
+# Presigned URLs request encryption in the query or a signed header, and POST forms in a field.
 WISH = {"x-amz-server-side-encryption": "AES256"}
 for version in ["s3", "s3v4"]:
     signer = boto3.client("s3", endpoint_url=sys.argv[1], config=Config(signature_version=version, s3={"addressing_style": "path"}))
@@ -91,11 +91,11 @@ fields = [(name, value) for name, value in form["fields"].items()] + [("file", (
 assert urllib3.PoolManager().request("POST", form["url"], fields=fields).status == 204
 assert read("form")["ServerSideEncryption"] == "AES256"
 
-# A bucket that says it for everybody.
+# Default bucket encryption.
 rules = [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}, "BucketKeyEnabled": False}]
 s3.put_bucket_encryption(Bucket="secret", ServerSideEncryptionConfiguration={"Rules": rules})
 assert s3.get_bucket_encryption(Bucket="secret")["ServerSideEncryptionConfiguration"]["Rules"] == rules
 assert s3.put_object(Bucket="secret", Key="k", Body=b"x")["ServerSideEncryption"] == "AES256"
 s3.delete_bucket_encryption(Bucket="secret")
-refused("ServerSideEncryptionConfigurationNotFoundError", 404, s3.get_bucket_encryption)
-print("all of it holds")
+expect_error("ServerSideEncryptionConfigurationNotFoundError", 404, s3.get_bucket_encryption)
+print("all checks passed")

@@ -1,4 +1,4 @@
-//! Encrypted objects on real drives: what lies there, and what comes back after a start with the same keys, with others, and with fewer.
+//! Encryption at rest on real drives: no plaintext is stored, and master keys can be rotated, removed and restored.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,16 +14,16 @@ use crate::sdk::{client, refusal};
 const OLD: &str = "old AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\n";
 const NEW: &str = "new //////////////////////////////////////////8=\n";
 
-/// A customer's key, and its MD5.
+/// An SSE-C key and its MD5.
 const THEIRS: [&str; 2] = ["pO3upElrwuEXSoFwCfnZPdSsmt/xWeFa0N9KgDijwVs=", "DWygnHRtgiJ77HCm+1rvHw=="];
 
-const SECRET: &str = "nobody finds this sentence on a drive. ";
-const OPEN: &str = "everybody finds this sentence on a drive. ";
+const SECRET: &str = "this sentence must not reach a drive. ";
+const OPEN: &str = "this sentence is stored as plaintext. ";
 
-/// In the log, in a stripe with others, in stripes of its own.
+/// Repetitions that give an inline object, a packed object, and one with its own stripes.
 const TIMES: [usize; 3] = [3, 5_000, 80_000];
 
-/// Files below a directory in which a text stands. Most of what is in them are zeros, which end a line here.
+/// The files below `dir` that contain `text`. They consist mostly of zeros, so NUL is the line separator.
 fn with_text(text: &str, dir: &Path) -> Vec<String> {
     let found = Command::new("grep").args(["-r", "-l", "-z", "-a", "-F", text]).arg(dir).output().unwrap();
     assert!(found.status.code().is_some_and(|code| code < 2), "{}", String::from_utf8_lossy(&found.stderr));
@@ -39,7 +39,7 @@ async fn put(s3: &Client, key: &str, times: usize) {
     theirs.sse_customer_algorithm("AES256").sse_customer_key(sent).sse_customer_key_md5(md5).send().await.unwrap();
 }
 
-/// Reads what the server has the key of: its bytes, or with what it refuses.
+/// Reads an SSE-S3 object. Returns its bytes, or the error status and code.
 async fn ours(s3: &Client, key: &str, times: usize) -> Result<Vec<u8>, (u16, String)> {
     match s3.get_object().bucket("films").key(format!("{key}-ours-{times}")).send().await {
         Ok(got) => Ok(got.body.collect().await.unwrap().to_vec()),
@@ -55,7 +55,7 @@ async fn theirs(s3: &Client, key: &str, times: usize) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn drives_and_log_hold_no_plain_byte_and_a_missing_key_loses_nothing() {
+async fn no_plaintext_is_stored_and_missing_key_loses_no_data() {
     let home = tempfile::tempdir().unwrap();
     let at = |name: &str| home.path().join(name);
     let drives: Vec<PathBuf> = (1..=6).map(|number| at(&format!("disk-{number}"))).collect();
@@ -71,14 +71,14 @@ async fn drives_and_log_hold_no_plain_byte_and_a_missing_key_loses_nothing() {
         s3.put_object().bucket("films").key(format!("open-{times}")).body(body).send().await.unwrap();
     }
     server.stop();
-    assert!(!with_text(OPEN, home.path()).is_empty(), "what lies in plain is found");
+    assert!(!with_text(OPEN, home.path()).is_empty(), "the search must find unencrypted data");
     assert_eq!(with_text(SECRET, home.path()), Vec::<String>::new());
     for key in [THEIRS[0], OLD.split_whitespace().nth(1).unwrap()] {
         let found = with_text(key, home.path());
         assert!(found.iter().all(|file| file.ends_with("/keys")), "{found:?}");
     }
 
-    // A new key stands first, the old one is kept.
+    // Rotate: the new key comes first and the old one is kept.
     fs::write(at("keys"), format!("{NEW}{OLD}")).unwrap();
     let server = launch.start();
     let s3 = client(&server);
@@ -89,7 +89,7 @@ async fn drives_and_log_hold_no_plain_byte_and_a_missing_key_loses_nothing() {
     }
     server.stop();
 
-    // Without the old one, what it has sealed is refused by name, and all else is served.
+    // Without the old key, only the objects that it encrypted fail.
     fs::write(at("keys"), NEW).unwrap();
     let server = launch.start();
     let s3 = client(&server);
@@ -110,7 +110,7 @@ async fn drives_and_log_hold_no_plain_byte_and_a_missing_key_loses_nothing() {
 }
 
 #[test]
-fn a_key_on_a_drive_is_refused() {
+fn master_key_file_on_a_drive_is_rejected() {
     let home = tempfile::tempdir().unwrap();
     let drive = home.path().join("disk-1");
     fs::create_dir(&drive).unwrap();

@@ -1,4 +1,4 @@
-"""One object of 1 GiB, put and got in one request each."""
+"""A 1 GiB object, uploaded and downloaded in one request each."""
 import hashlib
 import sys
 
@@ -22,9 +22,9 @@ assert head["ContentLength"] == LENGTH, head
 found = hashlib.sha256()
 for part in s3.get_object(Bucket="large", Key="gibibyte")["Body"].iter_chunks(BLOCK):
     found.update(part)
-assert found.hexdigest() == pattern.sha256(), "what came down is not what went up"
+assert found.hexdigest() == pattern.sha256(), "the download differs from the upload"
 
-# Ranges across the borders of extents and of manifest pages.
+# Ranges that cross extent and manifest page boundaries.
 for start, length in [(0, 1), ((16 << 20) - 5, 10), ((512 << 20) - 1, 3), (LENGTH - 7, 7), ((160 << 20) + 123, 40 << 20)]:
     got = s3.get_object(Bucket="large", Key="gibibyte", Range=f"bytes={start}-{start + length - 1}")["Body"].read()
     source = Pattern()
@@ -33,4 +33,4 @@ for start, length in [(0, 1), ((16 << 20) - 5, 10), ((512 << 20) - 1, 3), (LENGT
 
 s3.delete_object(Bucket="large", Key="gibibyte")
 assert "Contents" not in s3.list_objects_v2(Bucket="large")
-print("all of it holds")
+print("all checks passed")

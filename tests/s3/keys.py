@@ -1,4 +1,4 @@
-"""Keys that other stores refuse or lose: each is written, read, copied, listed and deleted as what it is."""
+"""Keys that other stores mishandle. Each must be written, read, copied, listed and deleted unchanged."""
 import sys
 
 import boto3
@@ -35,4 +35,4 @@ for bucket in ["keys", "copies"]:
     for key in KEYS:
         s3.delete_object(Bucket=bucket, Key=key)
     s3.delete_bucket(Bucket=bucket)
-print("all of it holds")
+print("all checks passed")

@@ -1,4 +1,4 @@
-"""Listings against a model: prefixes, delimiters, pages of every size, keys that other stores lose."""
+"""Listings compared with a model: prefixes, delimiters, page sizes and unusual keys."""
 import random
 import sys
 
@@ -18,7 +18,7 @@ for key in KEYS:
 
 
 def model(prefix, delimiter, after):
-    """Keys and common prefixes in the order of their bytes, as AWS lists them."""
+    """Keys and common prefixes in byte order, as AWS lists them."""
     shown = []
     for key in KEYS:
         if not key.startswith(prefix) or key.encode() <= after.encode():
@@ -71,4 +71,4 @@ for _ in range(300):
 for after in ["", "a", "b/1", "c", "zzz"]:
     assert listed(s3.list_objects_v2(Bucket="lists", StartAfter=after)) == model("", "", after), after
 assert s3.list_objects_v2(Bucket="lists", MaxKeys=0)["KeyCount"] == 0
-print("all of it holds")
+print("all checks passed")

@@ -1,4 +1,4 @@
-//! `cairn bench` against a fresh server, and against what is none.
+//! Tests of `cairn bench`.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::{CAIRN, fresh};
 
-/// Runs a load, with flags that keep it short; its report, its exit code and what it said.
+/// Runs `cairn bench`. Returns its report, exit code and stderr.
 fn bench(server: &Server, line: &str) -> (Value, i32, String) {
     let key = server.credentials();
     let output = Command::new(CAIRN)
@@ -29,7 +29,7 @@ async fn buckets(server: &Server) -> String {
 }
 
 #[tokio::test]
-async fn every_load_has_figures_and_leaves_nothing() {
+async fn every_workload_reports_results_and_cleans_up() {
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
     for line in [
@@ -56,7 +56,7 @@ async fn every_load_has_figures_and_leaves_nothing() {
             assert_eq!(report["verified"], report["by_operation"]["get"]["operations"], "{line}: {report}");
         }
         match line.split(' ').next().unwrap() {
-            "delete" => assert_eq!(report["objects"], 200, "each once"),
+            "delete" => assert_eq!(report["objects"], 200, "each object is deleted once"),
             "multipart" => assert_eq!((&report["objects"], &report["bytes"]), (&6.into(), &(36 << 20).into())),
             "mixed" => assert_eq!(report["by_operation"].as_object().unwrap().len(), 4, "{report}"),
             _ => {}
@@ -67,7 +67,7 @@ async fn every_load_has_figures_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn only_what_the_run_made_is_removed_and_only_if_it_may_be() {
+async fn cleanup_removes_only_benchmark_objects() {
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
     let s3 = server.s3();
@@ -86,7 +86,7 @@ async fn only_what_the_run_made_is_removed_and_only_if_it_may_be() {
 }
 
 #[tokio::test]
-async fn what_goes_wrong_is_said_in_one_line() {
+async fn errors_are_reported_in_one_line() {
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
     for (line, expected) in [
@@ -105,9 +105,9 @@ async fn what_goes_wrong_is_said_in_one_line() {
         assert_eq!(output.status.code(), Some(1));
         String::from_utf8(output.stderr).unwrap()
     };
-    let refused = run(server.endpoint(), "a secret of nobody");
-    assert!(refused.contains("InvalidAccessKeyId") && !refused.contains("of nobody"), "{refused}");
-    // A port that was free a moment ago: nobody answers there.
+    let refused = run(server.endpoint(), "an unknown secret");
+    assert!(refused.contains("InvalidAccessKeyId") && !refused.contains("unknown secret"), "{refused}");
+    // A port with no listener.
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let silent = run(&format!("http://{free}"), "x");
     assert!(silent.contains("refused"), "{silent}");

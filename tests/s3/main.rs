@@ -1,6 +1,6 @@
-//! Real clients against a fresh server: what people do on their first day.
+//! S3 compatibility tests: real clients against a new server.
 
-#![allow(clippy::unwrap_used, reason = "a test says what it expects by failing")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod admin_api;
 mod boto3;
@@ -22,20 +22,19 @@ use std::path::Path;
 use cairn_harness::clients::Clients;
 use cairn_harness::server::Launch;
 
-/// The program under test.
 const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");
 
-/// The clients, unless they are skipped.
+/// `None` if `CAIRN_NO_CLIENTS=1`.
 fn clients() -> Option<&'static Clients> {
     Clients::get(Path::new(env!("CARGO_TARGET_TMPDIR")))
 }
 
-/// A fresh server's launch in a directory of its own.
+/// A launcher for a new server in this directory.
 fn fresh(dir: &tempfile::TempDir) -> Launch {
     Launch::dev(CAIRN, &dir.path().join("data"))
 }
 
-/// Runs a client to its end and returns what it printed; panics with all it said when it failed.
+/// Runs a client and returns its stdout. Panics with its full output if it fails.
 fn run(command: &mut std::process::Command) -> String {
     let output = command.output().expect("the client starts");
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -43,7 +42,7 @@ fn run(command: &mut std::process::Command) -> String {
     out.into_owned()
 }
 
-/// Relative path to content of every file below a directory.
+/// The content of every file below `root`, by relative path.
 fn tree(root: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut found = BTreeMap::new();
     let mut open = vec![root.to_owned()];

@@ -1,4 +1,4 @@
-//! How much memory a server takes at rest, and from clients who promise much and break off.
+//! Memory use of an idle server, and with many large uploads that are abandoned.
 
 use std::fs;
 
@@ -13,19 +13,19 @@ use crate::fresh;
 
 const UPLOADS: usize = 64;
 
-/// What each of them says that it will send.
+/// The `Content-Length` of each upload.
 const PROMISED_BYTES: u64 = 1 << 30;
 
-/// One of the kernel's figures of the memory of a process.
+/// A memory figure from `/proc/PID/status`.
 fn bytes(pid: u32, figure: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find(|line| line.starts_with(figure)).unwrap();
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
 }
 
-/// Without the program's file, of which the kernel maps as much as it likes: some 20 MiB.
+/// Excludes the mapped executable, about 20 MiB.
 #[tokio::test]
-async fn at_rest_it_has_less_than_44_mebibytes_of_its_own() {
+async fn idle_server_uses_less_than_44_mib() {
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
     server.s3().make_bucket("stones").await.ok();
@@ -34,8 +34,8 @@ async fn at_rest_it_has_less_than_44_mebibytes_of_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sixty_four_uploads_that_promise_a_gibibyte_and_break_off_stay_below_one() {
-    // All that an upload of this length has in memory at a time has been there after a few extents.
+async fn abandoned_large_uploads_use_less_than_one_gib() {
+    // An upload reaches its peak memory use after a few extents.
     let sent_mib = if std::env::var_os("CAIRN_LONG").is_some() { 64 } else { 6 };
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
@@ -54,7 +54,7 @@ async fn sixty_four_uploads_that_promise_a_gibibyte_and_break_off_stay_below_one
             stream.write_all(head.as_bytes()).await.unwrap();
             let piece = vec![number as u8; 1 << 20];
             for _ in 0..sent_mib {
-                // Who was told to slow down is not listened to any more.
+                // The server closes the connection after `SlowDown`.
                 if stream.write_all(&piece).await.is_err() {
                     break;
                 }
@@ -64,8 +64,8 @@ async fn sixty_four_uploads_that_promise_a_gibibyte_and_break_off_stay_below_one
     join_all(uploads).await;
     let peak = bytes(server.pid(), "VmHWM:");
     assert!(peak < 1 << 30, "{} MiB", peak >> 20);
-    // Nothing of it is there, and the memory is free for others.
+    // No partial object exists, and the memory is available again.
     let listed = server.s3().request("GET", "/stones", "", &[], bytes::Bytes::new()).await.ok();
-    assert!(!String::from_utf8_lossy(&listed).contains("<Key>"), "half an object is none");
+    assert!(!String::from_utf8_lossy(&listed).contains("<Key>"), "a partial upload must not create an object");
     server.s3().put("stones", "whole", vec![7; 32 << 20].into()).await.ok();
 }

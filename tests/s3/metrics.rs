@@ -1,4 +1,4 @@
-//! What Prometheus is told by a fresh server, and what whoever asks for its health hears.
+//! The Prometheus and health endpoints, and bucket usage reports.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::fresh;
 
-/// Asks as a scraper does; the status, the content type, and the body.
+/// Sends an unsigned request. Returns the status, content type and body.
 fn get(address: &str, method: &str, path: &str) -> (u16, String, String) {
     let host = address.trim_start_matches("http://").split('/').next().unwrap();
     let mut stream = TcpStream::connect(host).unwrap();
@@ -23,14 +23,14 @@ fn get(address: &str, method: &str, path: &str) -> (u16, String, String) {
     (status, of_type.to_owned(), body.to_owned())
 }
 
-/// The value of one line.
+/// The value of one series.
 fn value(text: &str, line: &str) -> f64 {
     let found = text.lines().find_map(|told| told.strip_prefix(line)?.strip_prefix(' '));
     found.unwrap_or_else(|| panic!("no {line} in\n{text}")).parse().unwrap()
 }
 
 #[tokio::test]
-async fn silent_connections_do_not_keep_a_scraper_out() {
+async fn idle_connections_do_not_block_a_scraper() {
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).args(&["--metrics", "127.0.0.1:0"]).start();
     let address = server.metrics();
@@ -48,7 +48,7 @@ async fn silent_connections_do_not_keep_a_scraper_out() {
 }
 
 #[tokio::test]
-async fn a_scraper_hears_what_was_asked_and_how_safe_it_is() {
+async fn metrics_report_requests_and_redundancy() {
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).args(&["--metrics", "127.0.0.1:0"]).start();
     let address = server.metrics();
@@ -85,7 +85,7 @@ async fn a_scraper_hears_what_was_asked_and_how_safe_it_is() {
 }
 
 #[tokio::test]
-async fn buckets_are_listed_with_what_they_hold() {
+async fn bucket_listing_reports_usage() {
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
     let s3 = server.s3();
@@ -112,17 +112,17 @@ async fn buckets_are_listed_with_what_they_hold() {
     assert_eq!(usage["versioning"], "enabled");
     let (table, _) = server.ask(&["bucket", "ls"]);
     assert!(table.lines().nth(1).is_some_and(|line| line.contains("shells") && line.contains("8 B")), "{table}");
-    assert_eq!(server.ask(&["bucket", "usage", "none"]).1, 1, "a bucket that is not there is said");
+    assert_eq!(server.ask(&["bucket", "usage", "none"]).1, 1, "a missing bucket is an error");
 }
 
-/// Names of metrics, as their types are declared.
+/// Checks the exported metrics against the documentation and the dashboard.
 fn every_name_is_documented(text: &str) {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operations");
     let page = fs::read_to_string(docs.join("metrics.md")).unwrap();
     let told: BTreeSet<&str> =
         text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
     let missing: Vec<_> = told.iter().filter(|name| !page.contains(&format!("`{name}`"))).collect();
-    assert!(missing.is_empty(), "docs/operations/metrics.md does not say what these are: {missing:?}");
+    assert!(missing.is_empty(), "docs/operations/metrics.md does not describe: {missing:?}");
     let board = fs::read_to_string(docs.join("dashboard.json")).unwrap();
     let board: serde_json::Value = serde_json::from_str(&board).unwrap();
     let mut shown = BTreeSet::new();
@@ -135,9 +135,9 @@ fn every_name_is_documented(text: &str) {
         let base = ["_total", "_bucket", "_count", "_sum"]
             .iter()
             .fold(*name, |name, suffix| name.strip_suffix(suffix).unwrap_or(name));
-        assert!(page.contains(&format!("`{base}`")), "the dashboard asks for {name}, which nobody tells");
+        assert!(page.contains(&format!("`{base}`")), "the dashboard uses the undocumented metric {name}");
     }
-    // Who is woken looks there first.
+    // Every metric with a recommended alert must be on the dashboard.
     let section = page.split("\n## ").find(|section| section.starts_with("What to be woken for")).unwrap();
     let alarms: BTreeSet<&str> = section.lines().filter(|line| line.starts_with('|')).flat_map(names).collect();
     assert!(alarms.len() > 10, "{alarms:?}");
@@ -145,14 +145,14 @@ fn every_name_is_documented(text: &str) {
     assert!(missing.is_empty(), "the dashboard does not show {missing:?}");
 }
 
-/// The names of metrics in a text.
+/// The metric names in a text.
 fn names(text: &str) -> BTreeSet<&str> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     words.filter(|word| word.starts_with("cairn_") || word.starts_with("process_")).collect()
 }
 
 #[tokio::test]
-async fn health_is_said_in_words_where_s3_is_served_and_where_metrics_are() {
+async fn health_is_served_on_s3_and_metrics_ports() {
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).args(&["--metrics", "127.0.0.1:0"]).start();
     let metrics = server.metrics();
@@ -163,7 +163,7 @@ async fn health_is_said_in_words_where_s3_is_served_and_where_metrics_are() {
     }
     assert_eq!(get(&metrics, "GET", "/").0, 404);
     assert_eq!(get(&metrics, "POST", "/metrics").0, 405);
-    // Where S3 is served, that is the name of a bucket.
+    // On the S3 port this path is a bucket name.
     assert_eq!(get(server.endpoint(), "GET", "/metrics").0, 404);
     let program = server.program().to_owned();
     let script = std::process::Command::new(program).args(["completions", "bash"]).output().unwrap();

@@ -1,12 +1,11 @@
-//! Ten thousand random operations against a model in memory, without a disagreement. `CAIRN_LONG=1` makes ten times as
-//! many.
+//! Model-based test: 10,000 random operations, or 100,000 with `CAIRN_LONG=1`, compared with an in-memory model.
 //!
-//! Some workers run side by side, each with two buckets of its own: one that never had versions, one in which they are
-//! switched on and suspended as it comes. A worker's operations depend on the seed alone, and each is judged by the model
-//! before the next is drawn; so a disagreement comes again with the seed.
+//! Workers run concurrently. Each owns two buckets: one unversioned, and one where versioning is enabled and suspended
+//! at random. A worker's operations depend only on the seed and are checked one at a time, so the seed reproduces a
+//! mismatch.
 //!
-//! - [`bucket`]: what a bucket holds, and what S3 answers, as plain data
-//! - [`worker`]: the choice of the next operation, and what all operations share
+//! - [`bucket`]: the model
+//! - [`worker`]: operation selection and shared helpers
 //! - [`objects`], [`copies`], [`uploads`], [`listings`]: the operations
 
 mod bucket;
@@ -27,7 +26,7 @@ const WORKERS: usize = 4;
 const OPERATIONS: usize = 10_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_thousand_operations_agree_with_a_model() {
+async fn random_operations_match_the_model() {
     let seed = Seed::take("ten thousand operations");
     let long = std::env::var_os("CAIRN_LONG").is_some_and(|value| value != "0");
     let operations = if long { 10 * OPERATIONS } else { OPERATIONS };
@@ -43,8 +42,8 @@ async fn ten_thousand_operations_agree_with_a_model() {
         .collect();
     let mut done = worker::Tally::default();
     for worker in workers {
-        // A panic of a worker has said what was wrong; this makes it the test's.
-        done.add(&worker.await.expect("no disagreement"));
+        // Propagate a worker's panic.
+        done.add(&worker.await.expect("the server matches the model"));
     }
     eprintln!("{operations} operations in {:.1?}: {done}", began.elapsed());
 }

@@ -1,9 +1,9 @@
-//! Clients that not everyone has at hand, each only where `CAIRN_CLIENTS` names it:
+//! Optional third-party clients, each enabled by name:
 //! `CAIRN_CLIENTS=rclone,restic,s3cmd,duckdb,delta,js,go cargo test ... --test s3 other_clients`.
 //!
-//! rclone and restic are found on the path. s3cmd, DuckDB and Delta tables are installed from `other_clients/python.txt`, the
-//! JavaScript SDK by npm from `other_clients/package.json`, that for Go by go from `other_clients/go`, all below the target
-//! directory.
+//! rclone and restic must be on the path. The others are installed below the target directory: s3cmd, DuckDB and Delta
+//! Lake from `other_clients/python.txt`, the JavaScript SDK from `other_clients/package.json`, and the Go SDK from
+//! `other_clients/go`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use rand::RngExt;
 
 use crate::{fresh, run, tree};
 
-/// Whether a client is wanted; says aloud when it is not.
+/// Whether a client is enabled. Prints a notice if not.
 fn wanted(client: &str) -> bool {
     let wanted = std::env::var("CAIRN_CLIENTS").unwrap_or_default();
     let wanted = wanted.split(',').any(|name| name.trim() == client);
@@ -29,12 +29,11 @@ fn sources() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/s3/other_clients")
 }
 
-/// Where clients are installed.
 fn installed() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("other_clients")
 }
 
-/// A command that knows the server's key from its environment.
+/// Adds the server's credentials to a command's environment.
 fn with_key(mut command: Command, server: &Server) -> Command {
     let key = server.credentials();
     command
@@ -45,12 +44,12 @@ fn with_key(mut command: Command, server: &Server) -> Command {
         .env("AWS_CONFIG_FILE", "/dev/null")
         .env("AWS_EC2_METADATA_DISABLED", "true")
         .env("PYTHONDONTWRITEBYTECODE", "1")
-        // A bundle of certificates is of no use without TLS, and rclone refuses to take one.
+        // rclone rejects a CA bundle, and none is needed without TLS.
         .env_remove("AWS_CA_BUNDLE");
     command
 }
 
-/// A tree of files of all sizes up to some that go by multipart upload.
+/// Creates files of various sizes, some large enough for multipart upload.
 fn make_tree(root: &Path, test: &str) {
     let mut generator = Seed::take(test).generator();
     for number in 0..200 {
@@ -61,7 +60,7 @@ fn make_tree(root: &Path, test: &str) {
     }
 }
 
-/// The Python that has the clients of Python, installed once.
+/// A Python interpreter with the clients, which are installed on first use.
 fn python() -> Command {
     let (dir, wanted) = (installed().join("python"), sources().join("python.txt"));
     let stamp = dir.join("installed.txt");
@@ -74,14 +73,13 @@ fn python() -> Command {
     Command::new(dir.join("bin/python"))
 }
 
-/// One of the scripts of Python.
 fn python_script(name: &str) -> Command {
     let mut command = python();
     command.arg(sources().join(name));
     command
 }
 
-/// Runs a client that does everything by itself against a fresh server; the command takes the server's address.
+/// Runs a self-checking script against a new server. The endpoint is its last argument.
 fn script(client: &str, command: impl FnOnce() -> Command) {
     if !wanted(client) {
         return;
@@ -89,7 +87,7 @@ fn script(client: &str, command: impl FnOnce() -> Command) {
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
     let said = run(with_key(command(), &server).arg(server.endpoint()));
-    assert!(said.trim_end().ends_with("all of it holds"), "{said}");
+    assert!(said.trim_end().ends_with("all checks passed"), "{said}");
 }
 
 #[test]
@@ -113,8 +111,8 @@ fn rclone() {
     run(rclone().arg("sync").arg(&up).arg("cairn:tree/t"));
     run(rclone().args(["check", "--download"]).arg(&up).arg("cairn:tree/t"));
     run(rclone().args(["sync", "cairn:tree/t"]).arg(&down));
-    assert!(tree(&up) == tree(&down), "what came down is not what went up");
-    // On the server: copies, and times that are kept by replacing the metadata of a copy onto itself.
+    assert!(tree(&up) == tree(&down), "the downloaded tree differs");
+    // Server-side copies. rclone sets times by a self-copy that replaces the metadata.
     run(rclone().args(["copy", "cairn:tree/t", "cairn:tree/copy"]));
     run(rclone().args(["check", "cairn:tree/t", "cairn:tree/copy"]));
     run(rclone().args(["touch", "--timestamp", "2020-01-02T03:04:05", "cairn:tree/copy/dir 1/ü1/file+1.bin"]));
@@ -147,7 +145,7 @@ fn restic_backs_up_checks_and_restores() {
     run(restic().args(["check", "--read-data", "--quiet"]));
     run(restic().args(["restore", "latest", "--quiet", "--target"]).arg(&down));
     let restored = down.join(up.strip_prefix("/").unwrap());
-    assert!(tree(&up) == tree(&restored), "what was restored is not what was backed up");
+    assert!(tree(&up) == tree(&restored), "the restored tree differs");
 }
 
 #[test]
@@ -182,7 +180,7 @@ fn s3cmd() {
         let down = down.join(version_2.to_string());
         fs::create_dir_all(&down).unwrap();
         run(s3cmd(version_2).arg("sync").arg(&below).arg(format!("{}/", down.display())));
-        assert!(tree(&up) == tree(&down), "what came down is not what went up");
+        assert!(tree(&up) == tree(&down), "the downloaded tree differs");
         run(s3cmd(version_2).args(["cp", "--recursive", &below, &format!("s3://tree/copy-{version_2}/")]));
     }
     run(s3cmd(false).args(["rb", "--recursive", "--force", "s3://tree"]));
@@ -199,7 +197,7 @@ fn delta_tables() {
 }
 
 #[test]
-fn the_javascript_sdk() {
+fn javascript_sdk() {
     let node = || {
         let dir = installed().join("js");
         fs::create_dir_all(&dir).unwrap();
@@ -208,7 +206,7 @@ fn the_javascript_sdk() {
         }
         run(Command::new("npm").args(["install", "--no-audit", "--no-fund", "--silent"]).current_dir(&dir));
         let mut node = Command::new("node");
-        // The script stands beside its packages, where node looks for them.
+        // Node resolves packages relative to the script.
         node.arg(dir.join("sdk.mjs"));
         node
     };
@@ -216,7 +214,7 @@ fn the_javascript_sdk() {
 }
 
 #[test]
-fn the_sdk_for_go() {
+fn go_sdk() {
     let go = || {
         let (dir, program) = (sources().join("go"), installed().join("go/client"));
         run(Command::new("go").args(["build", "-mod=readonly", "-o"]).arg(&program).arg(".").current_dir(dir));

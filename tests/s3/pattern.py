@@ -1,4 +1,4 @@
-"""A file of 1 GiB that is never held in memory: each block is derived from its number."""
+"""A virtual 1 GiB file. Each block is derived from its number, so the file is never held in memory."""
 import hashlib
 
 LENGTH = 1 << 30
@@ -7,12 +7,12 @@ SEED = hashlib.shake_256(b"gibibyte").digest(BLOCK)
 
 
 def block(number):
-    """The seed with its number in front: no two blocks are equal, and none costs a hash."""
+    """The seed prefixed with the block number: unique and cheap to generate."""
     return number.to_bytes(8, "big") + SEED[8:]
 
 
 def sha256():
-    """The hash of all of it."""
+    """The SHA-256 of the whole file."""
     whole = hashlib.sha256()
     for number in range(LENGTH // BLOCK):
         whole.update(block(number))
@@ -20,7 +20,7 @@ def sha256():
 
 
 class Pattern:
-    """The file, read from any place."""
+    """A seekable reader for the file."""
 
     def __init__(self):
         self.at = 0

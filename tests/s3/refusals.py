@@ -1,4 +1,4 @@
-"""What is not built says so: NotImplemented, never silence."""
+"""Unsupported features return NotImplemented and are never silently ignored."""
 import sys
 
 import boto3
@@ -24,13 +24,13 @@ for call, arguments in NOT_BUILT:
         raise AssertionError(f"{call.__name__} with {sorted(arguments)} was taken")
     except ClientError as error:
         code, status = error.response["Error"]["Code"], error.response["ResponseMetadata"]["HTTPStatusCode"]
-        code = {"501": "NotImplemented"}.get(code, code)  # an answer to HEAD has no body that could name it
+        code = {"501": "NotImplemented"}.get(code, code)  # a HEAD response has no body with an error code
         assert (code, status) == ("NotImplemented", 501), (call.__name__, sorted(arguments), code, status)
 assert s3.get_object(Bucket="refusals", Key="k")["Body"].read() == b"kept"
 
 assert [listed["Key"] for listed in s3.list_objects_v2(Bucket="refusals")["Contents"]] == ["k"]
 
-# What S3 itself refuses where it was not configured.
+# Errors that S3 itself returns for a missing configuration.
 REFUSED_BY_S3 = [
     (s3.put_object, {"Key": "k", "Body": b"x", "StorageClass": "GLACIER_OF_MINE"}, "InvalidStorageClass"),
     (s3.put_object_lock_configuration, {"ObjectLockConfiguration": {"ObjectLockEnabled": "Enabled"}}, "InvalidBucketState"),
@@ -43,11 +43,11 @@ for call, arguments, code in REFUSED_BY_S3:
         raise AssertionError(f"{call.__name__} with {sorted(arguments)} was taken")
     except ClientError as error:
         assert error.response["Error"]["Code"] == code, error
-# To configure nothing is how clients take a configuration away.
+# Clients remove a configuration by setting an empty one.
 s3.put_bucket_notification_configuration(Bucket="refusals", NotificationConfiguration={})
 s3.put_bucket_logging(Bucket="refusals", BucketLoggingStatus={})
 s3.put_bucket_request_payment(Bucket="refusals", RequestPaymentConfiguration={"Payer": "BucketOwner"})
 s3.put_bucket_accelerate_configuration(Bucket="refusals", AccelerateConfiguration={"Status": "Suspended"})
 # Headers with default values are accepted.
 s3.put_object(Bucket="refusals", Key="k", Body=b"kept", ACL="private", StorageClass="STANDARD")
-print("all of it holds")
+print("all checks passed")

@@ -1,4 +1,4 @@
-//! The AWS SDK for Rust: the daily operations, conditional writes, presigned URLs, checksums, multipart uploads and copies.
+//! The AWS SDK for Rust: basic operations, conditional writes, presigned URLs, checksums, multipart uploads and copies.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ async fn read(body: ByteStream) -> Bytes {
 }
 
 #[tokio::test]
-async fn the_daily_operations() {
+async fn basic_operations() {
     with_bucket(|s3| async move {
         let mut generator = Seed::take("the Rust SDK's daily operations").generator();
         for size in [0, 1, 4096, MIB, MIB + 1, 17 * MIB] {
@@ -92,7 +92,7 @@ async fn the_daily_operations() {
 }
 
 #[tokio::test]
-async fn one_of_32_writers_makes_the_object() {
+async fn exactly_one_concurrent_create_succeeds() {
     with_bucket(|s3| async move {
         for round in 0..4 {
             let key = format!("once-{round}");
@@ -104,7 +104,7 @@ async fn one_of_32_writers_makes_the_object() {
                     put.send().await.map(|_| body).map_err(refusal)
                 })
             });
-            // All are spawned before the first is waited for.
+            // Spawn all writers before awaiting any.
             let writers: Vec<_> = writers.collect();
             let mut won = Vec::new();
             for writer in writers {
@@ -115,14 +115,14 @@ async fn one_of_32_writers_makes_the_object() {
             }
             assert_eq!(won.len(), 1, "exactly one may win");
             let got = s3.get_object().bucket("daily").key(&key).send().await.unwrap();
-            assert_eq!(read(got.body).await, won[0], "what is there is what the winner wrote");
+            assert_eq!(read(got.body).await, won[0], "the stored body must be the winner's");
         }
     })
     .await;
 }
 
 #[tokio::test]
-async fn conditions() {
+async fn conditional_requests() {
     with_bucket(|s3| async move {
         let put = |body: &'static [u8]| s3.put_object().bucket("daily").key("k").body(Bytes::from_static(body).into());
         let first = put(b"1").send().await.unwrap().e_tag.unwrap();
@@ -177,7 +177,7 @@ async fn checksums() {
             let put =
                 s3.put_object().bucket("daily").key("k").checksum_algorithm(kind.clone()).body(body.clone().into());
             let put = put.send().await.unwrap();
-            // The SDK compares what it gets with the checksum that comes with it.
+            // The SDK validates the body against the returned checksum.
             let get =
                 s3.get_object().bucket("daily").key("k").checksum_mode(ChecksumMode::Enabled).send().await.unwrap();
             let found = [
@@ -198,7 +198,7 @@ async fn checksums() {
 }
 
 #[tokio::test]
-async fn a_multipart_upload() {
+async fn multipart_upload_round_trips() {
     with_bucket(|s3| async move {
         let mut generator = Seed::take("the Rust SDK's multipart upload").generator();
         let upload =
@@ -211,7 +211,7 @@ async fn a_multipart_upload() {
         ];
         let mut parts = Vec::new();
         let mut tags = Md5::new();
-        // Numbers with gaps, sent in another order.
+        // Part numbers have gaps and are sent out of order.
         for (number, body) in [(7, &bodies[2]), (2, &bodies[0]), (5, &bodies[1])] {
             let part = s3
                 .upload_part()
@@ -299,7 +299,7 @@ async fn copies_and_versions() {
         assert_eq!(head.metadata().unwrap().get("body"), None);
         let listed = s3.list_object_versions().bucket("daily").prefix("k").send().await.unwrap();
         let found: Vec<_> = listed.versions().iter().map(|version| version.version_id().unwrap()).collect();
-        assert_eq!(found, [versions[1].as_str(), versions[0].as_str()], "the newest stands first");
+        assert_eq!(found, [versions[1].as_str(), versions[0].as_str()], "versions are listed newest first");
         assert_eq!(listed.delete_markers()[0].version_id(), marker.version_id());
         s3.delete_object().bucket("daily").key("k").version_id(marker.version_id().unwrap()).send().await.unwrap();
         assert_eq!(read(s3.get_object().bucket("daily").key("k").send().await.unwrap().body).await, "two");

@@ -1,4 +1,4 @@
-//! The AWS SDK for Rust, set up for a server of a test: no TLS, and no retries, so that a test sees what the server said.
+//! Configures the AWS SDK for Rust for tests: no TLS, and no retries that could hide an error.
 
 use aws_sdk_s3::Client;
 use aws_sdk_s3::config::retry::RetryConfig;
@@ -7,7 +7,7 @@ use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 use aws_smithy_http_client::Builder;
 use cairn_harness::server::Server;
 
-/// A client of a server, with the SDK's defaults for everything that concerns integrity.
+/// A client with the SDK's default integrity settings.
 pub fn client(server: &Server) -> Client {
     let key = server.credentials();
     let config = aws_sdk_s3::Config::builder()
@@ -21,8 +21,7 @@ pub fn client(server: &Server) -> Client {
     Client::from_conf(config.build())
 }
 
-/// What a server refused with: status and code. A HEAD has no body, so its code is empty. Panics where no answer came, and
-/// where an answer has no request id.
+/// The status and code of an S3 error. The code is empty for HEAD. Panics if there was no response or no request id.
 pub fn refusal<E>(error: SdkError<E>) -> (u16, String)
 where
     E: ProvideErrorMetadata + std::error::Error + 'static,
@@ -31,9 +30,9 @@ where
         SdkError::ServiceError(said) => {
             let status = said.raw().status().as_u16();
             let request_id = said.raw().headers().get("x-amz-request-id");
-            assert!(request_id.is_some(), "an answer without a request id: {:?}", said.err());
+            assert!(request_id.is_some(), "the response has no request id: {:?}", said.err());
             (status, said.err().code().unwrap_or_default().to_owned())
         }
-        other => panic!("no answer: {other:?}"),
+        other => panic!("no response: {other:?}"),
     }
 }

@@ -1,4 +1,4 @@
-//! S3 by TLS: with a certificate from files, renewed while the server runs, and believed by the command line.
+//! S3 over TLS: certificate verification by the command line, and renewal without a restart.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -11,10 +11,10 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 
 use crate::CAIRN;
 
-/// How long a certificate may take until it is in use. It is looked for every ten seconds.
+/// The certificate is reloaded every ten seconds.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// An authority of its own, and a certificate that it signed.
+/// Creates a CA and a server certificate signed by it.
 fn certify(home: &Path, authority: &str) {
     let mut params = CertificateParams::new(Vec::<String>::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -29,7 +29,7 @@ fn certify(home: &Path, authority: &str) {
     fs::write(home.join("tls.crt"), signed.pem()).unwrap();
 }
 
-/// Asks by address, as from another machine: what was said, and whether it went well.
+/// Runs a command with `--endpoint`, as from another machine. Returns stderr and whether it succeeded.
 fn ask(server: &Server, endpoint: &str, authority: Option<&Path>) -> (String, bool) {
     let key = server.credentials();
     let mut command = Command::new(CAIRN);
@@ -43,7 +43,7 @@ fn ask(server: &Server, endpoint: &str, authority: Option<&Path>) -> (String, bo
 }
 
 #[test]
-fn a_certificate_is_believed_for_its_reason_and_renewed_while_the_server_runs() {
+fn certificate_is_verified_and_reloaded() {
     let home = tempfile::tempdir().unwrap();
     let at = |name: &str| home.path().join(name);
     certify(home.path(), "first.pem");
@@ -52,14 +52,14 @@ fn a_certificate_is_believed_for_its_reason_and_renewed_while_the_server_runs() 
     let server = launch.start();
     assert!(server.endpoint().starts_with("https://127.0.0.1:"), "{}", server.endpoint());
     let (said, code) = server.ask(&["bucket", "ls"]);
-    assert_eq!((said.trim(), code), ("there are no buckets", 0), "a directory says which certificate its server has");
+    assert_eq!((said.trim(), code), ("there are no buckets", 0), "the state directory identifies the server's certificate");
     assert!(ask(&server, server.endpoint(), Some(&at("first.pem"))).1);
     let (said, well) = ask(&server, server.endpoint(), None);
-    assert!(!well && said.contains("certificate"), "nobody on this machine vouches for it: {said}");
+    assert!(!well && said.contains("certificate"), "the system does not trust this CA: {said}");
     let (said, well) = ask(&server, &server.endpoint().replace("https", "http"), None);
-    assert!(!well, "plain text is not answered: {said}");
+    assert!(!well, "plain HTTP must fail: {said}");
 
-    // A load over TLS believes as the other commands do, and anybody only where that is said.
+    // `cairn bench` verifies certificates too, unless `--insecure` is given.
     let bench = |more: &[&str]| {
         let key = server.credentials();
         let mut command = Command::new(CAIRN);
@@ -93,7 +93,7 @@ fn a_certificate_is_believed_for_its_reason_and_renewed_while_the_server_runs() 
         assert!(began.elapsed() < PATIENCE, "the certificate was not renewed");
         std::thread::sleep(Duration::from_millis(250));
     }
-    assert!(!ask(&server, server.endpoint(), Some(&at("first.pem"))).1, "the one before is used no more");
+    assert!(!ask(&server, server.endpoint(), Some(&at("first.pem"))).1, "the old certificate must no longer be served");
     server.stop();
 
     fs::write(at("tls.crt"), "").unwrap();

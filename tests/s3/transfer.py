@@ -1,4 +1,4 @@
-"""One object of 1 GiB, up and down as boto3 moves large files: parts of 8 MiB, several at a time."""
+"""A 1 GiB object through boto3's transfer manager: concurrent 8 MiB parts."""
 import hashlib
 import sys
 
@@ -12,7 +12,7 @@ PARTS = pattern.LENGTH // (8 << 20)
 
 
 class Sink:
-    """Takes bytes in their order and keeps their hash."""
+    """Hashes the bytes written to it."""
 
     def __init__(self):
         self.hash = hashlib.sha256()
@@ -36,9 +36,9 @@ assert "Uploads" not in s3.list_multipart_uploads(Bucket="large")
 
 sink = Sink()
 s3.download_fileobj("large", "gibibyte", sink)
-assert sink.hash.hexdigest() == pattern.sha256(), "what came down is not what went up"
+assert sink.hash.hexdigest() == pattern.sha256(), "the download differs from the upload"
 
-# Ranges across the borders of parts and extents, and single parts.
+# Ranges that cross part and extent boundaries, and single parts.
 for start, length in [(0, 1), ((8 << 20) - 5, 10), ((512 << 20) - 1, 3), (pattern.LENGTH - 7, 7), ((160 << 20) + 123, 40 << 20)]:
     got = s3.get_object(Bucket="large", Key="gibibyte", Range=f"bytes={start}-{start + length - 1}")["Body"].read()
     source = pattern.Pattern()
@@ -47,12 +47,12 @@ for start, length in [(0, 1), ((8 << 20) - 5, 10), ((512 << 20) - 1, 3), (patter
 part = s3.head_object(Bucket="large", Key="gibibyte", PartNumber=PARTS)
 assert part["PartsCount"] == PARTS and part["ContentLength"] == 8 << 20, part
 
-# A managed copy of what is larger than the threshold goes by copied parts.
+# A managed copy above the multipart threshold uses UploadPartCopy.
 s3.copy({"Bucket": "large", "Key": "gibibyte"}, "large", "copy", Config=TransferConfig(multipart_chunksize=200 << 20))
 sink = Sink()
 s3.download_fileobj("large", "copy", sink)
-assert sink.hash.hexdigest() == pattern.sha256(), "the copy is not what was copied"
+assert sink.hash.hexdigest() == pattern.sha256(), "the copy differs from its source"
 for key in ["gibibyte", "copy"]:
     s3.delete_object(Bucket="large", Key=key)
 s3.delete_bucket(Bucket="large")
-print("all of it holds")
+print("all checks passed")

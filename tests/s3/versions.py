@@ -12,7 +12,7 @@ for bucket in ["kept", "plain"]:
     s3.create_bucket(Bucket=bucket)
 
 
-def refused(code, status, call, **arguments):
+def expect_error(code, status, call, **arguments):
     try:
         call(**arguments)
     except ClientError as error:
@@ -26,16 +26,16 @@ def read(key, **arguments):
     return s3.get_object(Bucket="kept", Key=key, **arguments)["Body"].read()
 
 
-# A version from before versions were switched on is the null version, and stays.
+# An object written before versioning was enabled remains as the null version.
 assert "Status" not in s3.get_bucket_versioning(Bucket="kept")
 s3.put_object(Bucket="kept", Key="k", Body=b"before")
 s3.put_bucket_versioning(Bucket="kept", VersioningConfiguration={"Status": "Enabled"})
 ids = [s3.put_object(Bucket="kept", Key="k", Body=body)["VersionId"] for body in (b"one", b"two")]
 marker = s3.delete_object(Bucket="kept", Key="k")
 assert marker["DeleteMarker"] is True
-headers = refused("NoSuchKey", 404, s3.get_object, Bucket="kept", Key="k")
+headers = expect_error("NoSuchKey", 404, s3.get_object, Bucket="kept", Key="k")
 assert headers["x-amz-delete-marker"] == "true" and headers["x-amz-version-id"] == marker["VersionId"], headers
-refused("MethodNotAllowed", 405, s3.get_object, Bucket="kept", Key="k", VersionId=marker["VersionId"])
+expect_error("MethodNotAllowed", 405, s3.get_object, Bucket="kept", Key="k", VersionId=marker["VersionId"])
 assert [read("k", VersionId=version) for version in ["null", *ids]] == [b"before", b"one", b"two"]
 page = s3.list_object_versions(Bucket="kept")
 assert [(version["VersionId"], version["IsLatest"]) for version in page["Versions"]] == [(ids[1], False), (ids[0], False), ("null", False)]
@@ -44,12 +44,12 @@ assert "Contents" not in s3.list_objects_v2(Bucket="kept")
 s3.delete_object(Bucket="kept", Key="k", VersionId=marker["VersionId"])
 assert read("k") == b"two"
 
-# Suspended: the null version is written anew, the others stay.
+# While versioning is suspended, writes replace the null version and keep the others.
 s3.put_bucket_versioning(Bucket="kept", VersioningConfiguration={"Status": "Suspended"})
 s3.put_object(Bucket="kept", Key="k", Body=b"suspended")
 assert read("k") == read("k", VersionId="null") == b"suspended" and read("k", VersionId=ids[0]) == b"one"
 assert len(s3.list_object_versions(Bucket="kept")["Versions"]) == 3
-refused("NoSuchVersion", 404, s3.get_object, Bucket="kept", Key="k", VersionId=marker["VersionId"])
+expect_error("NoSuchVersion", 404, s3.get_object, Bucket="kept", Key="k", VersionId=marker["VersionId"])
 
 # Copies: of a version, to another bucket, with metadata kept or replaced, under conditions.
 copied = s3.copy_object(Bucket="plain", Key="copy", CopySource={"Bucket": "kept", "Key": "k", "VersionId": ids[0]})
@@ -63,9 +63,9 @@ assert head["Metadata"] == {"colour": "blue"} and head["ContentType"] == "text/p
 s3.copy_object(Bucket="plain", Key="c", CopySource=odd, MetadataDirective="REPLACE", Metadata={"new": "yes"}, ContentType="a/b")
 head = s3.head_object(Bucket="plain", Key="c")
 assert head["Metadata"] == {"new": "yes"} and head["ContentType"] == "a/b", head
-refused("InvalidRequest", 400, s3.copy_object, Bucket="plain", Key="c", CopySource={"Bucket": "plain", "Key": "c"})
-refused("PreconditionFailed", 412, s3.copy_object, Bucket="plain", Key="d", CopySource=odd, CopySourceIfNoneMatch=head["ETag"])
-refused("NoSuchKey", 404, s3.copy_object, Bucket="plain", Key="d", CopySource={"Bucket": "plain", "Key": "nothing"})
+expect_error("InvalidRequest", 400, s3.copy_object, Bucket="plain", Key="c", CopySource={"Bucket": "plain", "Key": "c"})
+expect_error("PreconditionFailed", 412, s3.copy_object, Bucket="plain", Key="d", CopySource=odd, CopySourceIfNoneMatch=head["ETag"])
+expect_error("NoSuchKey", 404, s3.copy_object, Bucket="plain", Key="d", CopySource={"Bucket": "plain", "Key": "nothing"})
 
 # Tags of objects, of their versions and copies, and of buckets.
 def tags(**arguments):
@@ -84,17 +84,17 @@ assert tags(Bucket="kept", Key="k", VersionId=ids[0]) == {"old": ""} and tags(Bu
 s3.delete_object_tagging(Bucket="plain", Key="tagged")
 assert tags(Bucket="plain", Key="tagged") == {}
 eleven = {"TagSet": [{"Key": str(number), "Value": ""} for number in range(11)]}
-refused("BadRequest", 400, s3.put_object_tagging, Bucket="plain", Key="tagged", Tagging=eleven)
-refused("NoSuchTagSet", 404, s3.get_bucket_tagging, Bucket="plain")
+expect_error("BadRequest", 400, s3.put_object_tagging, Bucket="plain", Key="tagged", Tagging=eleven)
+expect_error("NoSuchTagSet", 404, s3.get_bucket_tagging, Bucket="plain")
 s3.put_bucket_tagging(Bucket="plain", Tagging={"TagSet": [{"Key": "team", "Value": "storage"}]})
 assert s3.get_bucket_tagging(Bucket="plain")["TagSet"] == [{"Key": "team", "Value": "storage"}]
 s3.delete_bucket_tagging(Bucket="plain")
-refused("NoSuchTagSet", 404, s3.get_bucket_tagging, Bucket="plain")
+expect_error("NoSuchTagSet", 404, s3.get_bucket_tagging, Bucket="plain")
 
-# A bucket goes when its last version is gone.
-refused("BucketNotEmpty", 409, s3.delete_bucket, Bucket="kept")
+# A bucket can be deleted once its last version is deleted.
+expect_error("BucketNotEmpty", 409, s3.delete_bucket, Bucket="kept")
 page = s3.list_object_versions(Bucket="kept")
 every = [{"Key": item["Key"], "VersionId": item["VersionId"]} for item in page["Versions"] + page.get("DeleteMarkers", [])]
 assert "Errors" not in s3.delete_objects(Bucket="kept", Delete={"Objects": every})
 s3.delete_bucket(Bucket="kept")
-print("all of it holds")
+print("all checks passed")

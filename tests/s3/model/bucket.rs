@@ -1,18 +1,18 @@
-//! What a bucket holds, and what S3 answers, as plain data.
+//! The in-memory model of a bucket and of the expected S3 responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use md5::{Digest, Md5};
 
-/// What a request is refused with: status and code.
+/// An expected error: status and code.
 pub type Refusal = (u16, &'static str);
 
 pub const NO_SUCH_KEY: Refusal = (404, "NoSuchKey");
 pub const NO_SUCH_VERSION: Refusal = (404, "NoSuchVersion");
 pub const PRECONDITION_FAILED: Refusal = (412, "PreconditionFailed");
 
-/// The id of the version that has none of its own.
+/// The id of the null version.
 pub const NULL: &str = "null";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub enum Versioning {
 pub struct Object {
     pub body: Bytes,
     pub etag: String,
-    /// One value of metadata stands for all of them.
+    /// One user metadata value represents all of them.
     pub colour: Option<String>,
 }
 
@@ -53,7 +53,7 @@ pub struct Upload {
     pub key: String,
     pub id: String,
     pub colour: Option<String>,
-    /// By number: what was sent last.
+    /// The latest body of each part number.
     pub parts: BTreeMap<i32, Bytes>,
 }
 
@@ -61,16 +61,15 @@ pub struct Upload {
 pub struct Bucket {
     pub name: String,
     pub versioning: Versioning,
-    /// Each key's versions, the newest last. No key is here without one. The order of keys is that of their bytes.
+    /// The versions of each key, newest last. Never empty. Keys are in byte order.
     pub keys: BTreeMap<String, Vec<Version>>,
-    /// In no order.
     pub uploads: Vec<Upload>,
-    /// Versions that were deleted by their ids; they must not come back.
+    /// Permanently deleted versions, which must not reappear.
     pub gone: Vec<(String, String)>,
     ids: BTreeSet<String>,
 }
 
-/// What a delete should answer: whether it says that there is a delete marker, and which version it names.
+/// The expected response to a delete: the delete marker flag and the version id.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Deleted {
     pub marker: bool,
@@ -83,7 +82,7 @@ impl Bucket {
         Self { name, versioning: Versioning::Never, keys, uploads: Vec::new(), gone: Vec::new(), ids }
     }
 
-    /// The object that a GET finds, or what it is refused with.
+    /// The expected result of a GET.
     pub fn find(&self, key: &str, version: Option<&str>) -> Result<(&Version, &Object), Refusal> {
         let versions = self.keys.get(key).map(Vec::as_slice).unwrap_or_default();
         match version {
@@ -98,7 +97,7 @@ impl Bucket {
         }
     }
 
-    /// Whether a write to a key may happen.
+    /// Evaluates a write precondition.
     pub fn admits(&self, key: &str, condition: &Condition) -> Result<(), Refusal> {
         match (condition, self.find(key, None)) {
             (Condition::None, _) | (Condition::Absent, Err(_)) => Ok(()),
@@ -109,12 +108,12 @@ impl Bucket {
         }
     }
 
-    /// A write happened, and the server named this version, or none: it names those that have an id of their own.
+    /// Records a write. `named` is the version id in the response, which is absent for a null version.
     pub fn put(&mut self, key: &str, object: Object, named: Option<&str>) {
         let id = match (self.versioning, named) {
             (Versioning::Never | Versioning::Suspended, None) => NULL,
             (Versioning::On, Some(id)) if id != NULL => id,
-            (versioning, named) => panic!("with versions {versioning:?} a write's answer named {named:?}"),
+            (versioning, named) => panic!("with versioning {versioning:?}, a write returned version {named:?}"),
         };
         self.push(key, id, Some(object));
     }
@@ -129,7 +128,7 @@ impl Bucket {
         versions.push(Version { id: id.to_owned(), object });
     }
 
-    /// A delete happened: what it should have answered, where `named` is the id that it gave for a marker it made.
+    /// Records a delete and returns the expected response. `named` is the id of the new delete marker, if any.
     pub fn delete(&mut self, key: &str, version: Option<&str>, named: Option<&str>) -> Deleted {
         match version {
             Some(id) => {
@@ -153,7 +152,7 @@ impl Bucket {
                 let id = match (self.versioning, named) {
                     (Versioning::Suspended, _) => NULL,
                     (_, Some(id)) if id != NULL => id,
-                    (versioning, named) => panic!("with versions {versioning:?} a delete marker is named {named:?}"),
+                    (versioning, named) => panic!("with versioning {versioning:?}, a delete marker has version {named:?}"),
                 };
                 self.push(key, id, None);
                 Deleted { marker: true, version: Some(id.to_owned()) }
@@ -162,7 +161,7 @@ impl Bucket {
     }
 }
 
-/// What a write demands.
+/// A write precondition.
 #[derive(Debug)]
 pub enum Condition {
     None,

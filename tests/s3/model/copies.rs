@@ -1,4 +1,4 @@
-//! Copies, within a bucket and from one to the other.
+//! CopyObject, within and between buckets.
 
 use aws_sdk_s3::types::MetadataDirective;
 use rand::RngExt;
@@ -19,7 +19,7 @@ impl Worker {
             _ => None,
         };
         let found = self.source(from, &source, version.as_deref());
-        // What comes of an object that becomes itself depends on which version of it is meant; only the plain case is tried.
+        // The result of a self-copy depends on the source version. Only the simple case is tested.
         let itself = from == of && source == key;
         if itself && (version.is_some() || found.is_err()) {
             return;
@@ -55,12 +55,12 @@ impl Worker {
         }
         let answer = copy.send().await;
         let Some(done) = self.judged(expected.as_ref().map(drop).map_err(|&refusal| refusal), answer) else { return };
-        let mut object = expected.expect("both said yes");
+        let mut object = expected.expect("the model expects success");
         if let Some(colour) = replaced {
             object.colour = colour;
         }
         let etag = done.copy_object_result().and_then(|result| result.e_tag()).unwrap_or_default();
-        // The copy of an object that came in parts may have a tag of its own; that of any other is the MD5 of its bytes.
+        // A copy of a multipart object may get a new ETag. Any other copy keeps the MD5.
         if !object.etag.contains('-') {
             self.agree(object.etag.as_str(), etag);
         }
@@ -68,15 +68,15 @@ impl Worker {
         self.buckets[of].put(&key, object, done.version_id());
     }
 
-    /// The object that a copy reads.
+    /// The source object of a copy.
     pub fn source(&self, of: usize, key: &str, version: Option<&str>) -> Result<Object, Refusal> {
         let found = self.buckets[of].find(key, version).map(|(_, object)| object.clone());
-        // A delete marker cannot be read, and for a copy that is a mistake in the request.
+        // A delete marker as the source is an invalid request.
         found.map_err(|refusal| if refusal.0 == 405 { (400, "InvalidRequest") } else { refusal })
     }
 }
 
-/// A source as the header names it: percent-encoded, which the SDK leaves to its caller.
+/// The `x-amz-copy-source` value. The SDK leaves percent-encoding to the caller.
 pub fn named(bucket: &str, key: &str, version: Option<&str>) -> String {
     let encoded = key.bytes().map(|byte| match byte {
         b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'/' | b'.' => char::from(byte).to_string(),

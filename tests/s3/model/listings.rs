@@ -1,4 +1,4 @@
-//! Listings, with random prefixes, delimiters and pages: of objects in both forms, of versions, and of uploads.
+//! Listings of objects (V1 and V2), versions and uploads, with random prefixes, delimiters and page sizes.
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -10,7 +10,6 @@ const PREFIXES: [&str; 10] = ["", "", "a", "a/", "a/b", "b/", "ü", "d=1", "z", 
 const DELIMITERS: [&str; 8] = ["", "", "/", "/", "//", "=", ",e", "\u{308}"];
 const PAGES: [i32; 6] = [1, 2, 3, 7, 20, 1000];
 
-/// What a listing asks for.
 #[derive(Debug)]
 struct Wish {
     prefix: &'static str,
@@ -19,7 +18,7 @@ struct Wish {
 }
 
 impl Wish {
-    /// The common prefix under which a key is shown, if it is shown under one.
+    /// The common prefix that a key is rolled up into, if any.
     fn rolled<'a>(&self, key: &'a str) -> Option<&'a str> {
         let rest = key.strip_prefix(self.prefix)?;
         let at = rest.find(self.delimiter).filter(|_| !self.delimiter.is_empty())?;
@@ -30,7 +29,7 @@ impl Wish {
         Some(self.delimiter.to_owned()).filter(|delimiter| !delimiter.is_empty())
     }
 
-    /// The keys that are shown themselves, and the common prefixes.
+    /// Splits items into those listed directly and the common prefixes.
     fn split<'a, T>(&self, all: impl Iterator<Item = (&'a str, T)>) -> (Vec<T>, Vec<String>) {
         let (mut shown, mut prefixes) = (Vec::new(), Vec::new());
         for (key, item) in all.filter(|(key, _)| key.starts_with(self.prefix)) {
@@ -43,14 +42,14 @@ impl Wish {
         (shown, prefixes)
     }
 
-    /// A page has no more than it may, and one that is not the last has something.
+    /// Checks that a page respects the limit, and is not empty if it is truncated.
     fn holds(&self, count: usize, truncated: Option<bool>) {
         assert!(count <= self.page as usize, "{count} items on a page of {}", self.page);
         assert!(count > 0 || truncated != Some(true), "an empty page that is not the last");
     }
 }
 
-/// A version as a listing shows it: key, id, whether it is the latest, ETag and size.
+/// A listed version: key, id, is-latest flag, ETag and size.
 type Shown = (String, String, bool, String, i64);
 
 fn objects(bucket: &Bucket) -> impl Iterator<Item = (&str, (String, String, i64))> {
@@ -87,14 +86,14 @@ impl Worker {
         loop {
             let list = self.s3.list_objects().bucket(&self.buckets[of].name).prefix(wish.prefix).max_keys(wish.page);
             let answer = list.set_delimiter(wish.delimiter()).set_marker(marker).send().await;
-            let page = self.judged(Ok(()), answer).expect("it was not to be refused");
+            let page = self.judged(Ok(()), answer).expect("the request succeeds");
             wish.holds(page.contents().len() + page.common_prefixes().len(), page.is_truncated());
             found.0.extend(page.contents().iter().map(shown));
             found.1.extend(common(page.common_prefixes()));
             if page.is_truncated() != Some(true) {
                 break;
             }
-            // The next marker is named where there is a delimiter; else it is the last key.
+            // `NextMarker` is returned only with a delimiter. Otherwise the last key is the marker.
             let last = page.contents().last().and_then(|object| object.key());
             marker = Some(page.next_marker().or(last).unwrap().to_owned());
         }
@@ -107,7 +106,7 @@ impl Worker {
         self.at.push_str(&format!(" after {after:?}"));
         let later = |(key, _): &(&str, _)| after.as_deref().is_none_or(|after| *key > after);
         let (expected, mut prefixes) = wish.split(objects(&self.buckets[of]).filter(later));
-        // A common prefix that the listing is to start after is not shown, though there are keys below it.
+        // A common prefix at or before `start-after` is omitted, even if later keys have it.
         prefixes.retain(|prefix| after.as_deref().is_none_or(|after| prefix.as_str() > after));
         let mut found = (Vec::new(), Vec::new());
         let mut token = None;
@@ -115,7 +114,7 @@ impl Worker {
             let list = self.s3.list_objects_v2().bucket(&self.buckets[of].name).prefix(wish.prefix).max_keys(wish.page);
             let list = list.set_start_after(after.clone()).set_delimiter(wish.delimiter());
             let answer = list.set_continuation_token(token).send().await;
-            let page = self.judged(Ok(()), answer).expect("it was not to be refused");
+            let page = self.judged(Ok(()), answer).expect("the request succeeds");
             let count = page.contents().len() + page.common_prefixes().len();
             wish.holds(count, page.is_truncated());
             self.agree(Some(count as i32), page.key_count());
@@ -152,7 +151,7 @@ impl Worker {
             let list = self.s3.list_object_versions().bucket(name).prefix(wish.prefix).max_keys(wish.page);
             let list = list.set_delimiter(wish.delimiter()).set_key_marker(key).set_version_id_marker(id);
             let answer = list.send().await;
-            let page = self.judged(Ok(()), answer).expect("it was not to be refused");
+            let page = self.judged(Ok(()), answer).expect("the request succeeds");
             let count = page.versions().len() + page.delete_markers().len() + page.common_prefixes().len();
             wish.holds(count, page.is_truncated());
             found.0.extend(page.versions().iter().map(|version| {
@@ -169,7 +168,7 @@ impl Worker {
                 break;
             }
             (key, id) = (page.next_key_marker, page.next_version_id_marker);
-            assert!(key.is_some(), "{}: a page that is not the last says where to go on", self.at);
+            assert!(key.is_some(), "{}: a truncated page needs a next marker", self.at);
         }
         self.agree((expected, markers, prefixes), found);
     }
@@ -177,7 +176,7 @@ impl Worker {
     pub async fn list_uploads(&mut self, of: usize) {
         let wish = self.wish(of);
         let mut all: Vec<_> = self.buckets[of].uploads.iter().map(|upload| (&upload.key, &upload.id)).collect();
-        // Those of one key come in the order in which they were made, and so they stand in the model.
+        // Uploads of one key are listed in creation order, which the stable sort preserves.
         all.sort_by_key(|(key, _)| *key);
         let each = all.into_iter().map(|(key, id)| (key.as_str(), (key.clone(), id.clone())));
         let expected = wish.split(each);
@@ -188,7 +187,7 @@ impl Worker {
             let list = self.s3.list_multipart_uploads().bucket(name).prefix(wish.prefix).max_uploads(wish.page);
             let list = list.set_delimiter(wish.delimiter()).set_key_marker(key).set_upload_id_marker(id);
             let answer = list.send().await;
-            let page = self.judged(Ok(()), answer).expect("it was not to be refused");
+            let page = self.judged(Ok(()), answer).expect("the request succeeds");
             wish.holds(page.uploads().len() + page.common_prefixes().len(), page.is_truncated());
             found.0.extend(
                 page.uploads()
@@ -200,7 +199,7 @@ impl Worker {
                 break;
             }
             (key, id) = (page.next_key_marker, page.next_upload_id_marker);
-            assert!(key.is_some(), "{}: a page that is not the last says where to go on", self.at);
+            assert!(key.is_some(), "{}: a truncated page needs a next marker", self.at);
         }
         self.agree(expected, found);
     }

@@ -1,4 +1,4 @@
-//! Objects one by one: put, get, head, delete, and versions on and off.
+//! Put, get, head, delete, and changes of the versioning state.
 
 use aws_sdk_s3::types::{BucketVersioningStatus, Delete, ObjectIdentifier, VersioningConfiguration};
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::bucket::{Condition, Object, PRECONDITION_FAILED, Refusal, Versioning};
 use super::worker::{Worker, metadata};
 
-/// What a GET asks for beside the key.
+/// The range or condition of a GET.
 #[derive(Debug)]
 enum Wish {
     Whole,
@@ -20,7 +20,7 @@ enum Wish {
 }
 
 impl Wish {
-    /// The bytes that it should bring.
+    /// The expected body.
     fn of(&self, object: &Object) -> Result<Bytes, Refusal> {
         let (body, length) = (&object.body, object.body.len());
         let range = match *self {
@@ -28,7 +28,7 @@ impl Wish {
             Self::Between(start, last) => (start < length).then_some((start, length.min(last + 1))),
             Self::Last(count) => (count > 0).then_some((length.saturating_sub(count), length)),
             Self::IfTag(ref tag) if *tag != object.etag => return Err(PRECONDITION_FAILED),
-            // A 304 has no body, and no code in it.
+            // A 304 has no body and therefore no error code.
             Self::IfNotTag(ref tag) if *tag == object.etag => return Err((304, "")),
             Self::Whole | Self::IfTag(_) | Self::IfNotTag(_) => Some((0, length)),
         };
@@ -93,12 +93,12 @@ impl Worker {
         };
         let answer = get.send().await;
         let Some(done) = self.judged(expected.as_ref().map(drop).map_err(|&refusal| refusal), answer) else { return };
-        let (body, version, object) = expected.expect("both said yes");
+        let (body, version, object) = expected.expect("the model expects success");
         self.agree(Some(object.etag.as_str()), done.e_tag());
         self.agree(object.colour.as_ref(), done.metadata().and_then(|metadata| metadata.get("colour")));
         self.agree(spoken_of.then_some(version.id.as_str()), done.version_id());
         let found = done.body.collect().await.unwrap().into_bytes();
-        assert!(found == body, "{}: {} bytes were expected, and {} others came", self.at, body.len(), found.len());
+        assert!(found == body, "{}: wrong body: expected {} bytes, got {}", self.at, body.len(), found.len());
     }
 
     pub async fn head(&mut self, of: usize) {
@@ -116,7 +116,7 @@ impl Worker {
                 self.agree(object.colour.as_ref(), done.metadata().and_then(|metadata| metadata.get("colour")));
                 self.agree(spoken_of.then_some(version.id.as_str()), done.version_id());
             }
-            // A HEAD has no body, so the status says it all.
+            // A HEAD response has only a status.
             (Err((status, _)), Err(error)) => {
                 self.refused();
                 self.agree(status, crate::sdk::refusal(error).0);
@@ -134,7 +134,7 @@ impl Worker {
         self.doing(of, (&key, &version, &condition));
         let bucket = &mut self.buckets[of];
         let expected = match bucket.admits(&key, &condition) {
-            // There is no object, but there is a marker in its place: it does not match.
+            // A delete marker does not match any ETag.
             Err(_) if bucket.keys.contains_key(&key) => Err(PRECONDITION_FAILED),
             judged => judged,
         };
@@ -151,7 +151,7 @@ impl Worker {
 
     pub async fn delete_many(&mut self, of: usize) {
         let wishes = (0..self.chance.random_range(1..8)).map(|_| self.key_and_version(of)).collect::<Vec<_>>();
-        // Each key once: what is answered for it is then told apart by the key.
+        // Deduplicate, so that each result can be matched by key.
         let mut seen = BTreeSet::new();
         let wishes: Vec<_> = wishes.into_iter().filter(|(key, _)| seen.insert(key.clone())).collect();
         self.doing(of, &wishes);
@@ -165,7 +165,7 @@ impl Worker {
         });
         let delete = Delete::builder().set_objects(Some(objects.collect())).build().unwrap();
         let answer = self.s3.delete_objects().bucket(name).delete(delete).send().await;
-        let done = self.judged(Ok(()), answer).expect("it is never refused as a whole");
+        let done = self.judged(Ok(()), answer).expect("the batch request succeeds");
         self.agree(0, done.errors().len());
         self.agree(wishes.len(), done.deleted().len());
         for (key, version) in wishes {
@@ -173,7 +173,7 @@ impl Worker {
                 deleted.key() == Some(&key) && deleted.version_id() == version.as_deref()
             };
             let deleted =
-                done.deleted().iter().find(same).unwrap_or_else(|| panic!("{}: {key} has no answer", self.at));
+                done.deleted().iter().find(same).unwrap_or_else(|| panic!("{}: no result for {key}", self.at));
             let expected = self.buckets[of].delete(&key, version.as_deref(), deleted.delete_marker_version_id());
             self.agree(expected.marker, deleted.delete_marker().unwrap_or(false));
             let marker = if expected.marker { expected.version } else { None };
@@ -182,7 +182,7 @@ impl Worker {
     }
 
     pub async fn switch_versions(&mut self) {
-        // In the other bucket they are never switched on.
+        // The first bucket stays unversioned.
         let bucket = &mut self.buckets[1];
         let (versioning, status) = match bucket.versioning {
             Versioning::On => (Versioning::Suspended, BucketVersioningStatus::Suspended),
@@ -195,14 +195,14 @@ impl Worker {
         let put = self.s3.put_bucket_versioning().bucket(&name).versioning_configuration(wanted).send().await;
         self.judged(Ok(()), put);
         let answer = self.s3.get_bucket_versioning().bucket(&name).send().await;
-        let found = self.judged(Ok(()), answer).expect("it was not to be refused");
+        let found = self.judged(Ok(()), answer).expect("the request succeeds");
         self.agree(Some(&status), found.status());
         let answer = self.s3.get_bucket_versioning().bucket(&self.buckets[0].name).send().await;
-        let found = self.judged(Ok(()), answer).expect("it was not to be refused");
+        let found = self.judged(Ok(()), answer).expect("the request succeeds");
         self.agree(None, found.status());
     }
 
-    /// Every version that should be there is read; then all of them are deleted, the uploads are aborted, and the bucket goes.
+    /// Verifies and deletes every version, aborts all uploads, and deletes the bucket.
     pub async fn clear(&mut self, of: usize) {
         "at the end".clone_into(&mut self.at);
         self.list_objects_v2(of).await;

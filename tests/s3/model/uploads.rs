@@ -1,4 +1,4 @@
-//! Multipart uploads: parts of random sizes and numbers, copied parts, and an end that is right or wrong.
+//! Multipart uploads: random parts, copied parts, and valid and invalid completions.
 
 use aws_sdk_s3::types::{CompletedMultipartUpload, CompletedPart};
 use bytes::Bytes;
@@ -11,19 +11,18 @@ use super::bucket::{Condition, Object, Refusal, Upload, etag};
 use super::copies::named;
 use super::worker::{Worker, metadata};
 
-/// What every part but the last must have.
+/// The S3 minimum size of every part but the last.
 const PART_BYTES_MIN: usize = 5 << 20;
 
-/// The most uploads of a bucket at once: more would only make listings long.
+/// Limits open uploads per bucket, to keep listings short.
 const UPLOADS_MAX: usize = 12;
 
 const NO_SUCH_UPLOAD: Refusal = (404, "NoSuchUpload");
 
-/// How an upload is ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
     Complete,
-    /// With whatever parts there are, though they may be too small.
+    /// Completes with a random subset of the parts, which may be too small.
     Careless,
     WrongTag,
     WrongOrder,
@@ -39,12 +38,12 @@ impl Worker {
         self.doing(of, &key);
         let create = self.s3.create_multipart_upload().bucket(&self.buckets[of].name).key(&key);
         let answer = create.set_metadata(metadata(colour.as_deref())).send().await;
-        let done = self.judged(Ok(()), answer).expect("it was not to be refused");
+        let done = self.judged(Ok(()), answer).expect("the request succeeds");
         let id = done.upload_id().unwrap().to_owned();
         self.buckets[of].uploads.push(Upload { key, id, colour, parts: Default::default() });
     }
 
-    /// One of the uploads, by its place.
+    /// A random open upload and its index.
     fn upload(&mut self, of: usize) -> Option<(usize, Upload)> {
         let count = self.buckets[of].uploads.len();
         (count > 0).then(|| self.chance.random_range(0..count)).map(|at| (at, self.buckets[of].uploads[at].clone()))
@@ -62,7 +61,7 @@ impl Worker {
         self.doing(of, (&upload.key, &upload.id, number, body.len()));
         let put = self.s3.upload_part().bucket(&self.buckets[of].name).key(&upload.key).upload_id(&upload.id);
         let answer = put.part_number(number).body(body.clone().into()).send().await;
-        let done = self.judged(Ok(()), answer).expect("it was not to be refused");
+        let done = self.judged(Ok(()), answer).expect("the request succeeds");
         self.agree(Some(etag(&body).as_str()), done.e_tag());
         self.buckets[of].uploads[at].parts.insert(number, body);
     }
@@ -88,7 +87,7 @@ impl Worker {
         let range = range.map(|(start, last)| format!("bytes={start}-{last}"));
         let answer = copy.set_copy_source_range(range).send().await;
         let Some(done) = self.judged(body.as_ref().map(drop).map_err(|&refusal| refusal), answer) else { return };
-        let body = body.expect("both said yes");
+        let body = body.expect("the model expects success");
         self.agree(Some(etag(&body).as_str()), done.copy_part_result().and_then(|result| result.e_tag()));
         self.buckets[of].uploads[at].parts.insert(number, body);
     }
@@ -122,7 +121,7 @@ impl Worker {
         if expected.is_ok() {
             expected = self.buckets[of].admits(&upload.key, &condition);
         } else if matches!(condition, Condition::Absent) {
-            // Two reasons to refuse: which of them is said is not promised.
+            // With two errors, S3 does not specify which is reported.
             return;
         }
         let sent = parts.iter().map(|(number, body)| {
@@ -150,7 +149,7 @@ impl Worker {
         self.buckets[of].uploads.remove(at);
     }
 
-    /// The parts that an end names.
+    /// The parts to list in the completion request.
     fn chosen(&mut self, end: End, upload: &Upload) -> Vec<(i32, Bytes)> {
         let all: Vec<_> = upload.parts.iter().map(|(number, body)| (*number, body.clone())).collect();
         match end {
@@ -173,7 +172,7 @@ impl Worker {
         loop {
             let list = self.s3.list_parts().bucket(&self.buckets[of].name).key(&upload.key).upload_id(&upload.id);
             let answer = list.max_parts(page).set_part_number_marker(marker).send().await;
-            let listed = self.judged(Ok(()), answer).expect("it was not to be refused");
+            let listed = self.judged(Ok(()), answer).expect("the request succeeds");
             assert!(listed.parts().len() <= page as usize, "{}: too many on a page", self.at);
             found.extend(
                 listed
@@ -204,7 +203,7 @@ impl Worker {
     }
 }
 
-/// Whether parts may become an object.
+/// The expected result of completing with these parts.
 fn judge(end: End, parts: &[(i32, Bytes)]) -> Result<(), Refusal> {
     let (_, early) = parts.split_last().expect("there are parts");
     match end {

@@ -1,4 +1,4 @@
-//! The choice of the next operation, and what all operations share.
+//! Selects random operations, and provides their shared helpers.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -14,7 +14,7 @@ use rand::seq::IndexedRandom;
 use super::bucket::{Bucket, Condition, Refusal};
 use crate::sdk;
 
-/// Keys that share prefixes, that other stores refuse or lose, and that sort differently as text and as bytes.
+/// Keys that share prefixes, that other stores mishandle, or that sort differently as text and as bytes.
 const KEYS: [&str; 30] = [
     "a",
     "a/",
@@ -48,7 +48,7 @@ const KEYS: [&str; 30] = [
     "ends ",
 ];
 
-/// What may be drawn, and how often.
+/// The operations and their weights.
 const STEPS: [(Step, u32); 15] = [
     (Step::Put, 22),
     (Step::Get, 18),
@@ -86,7 +86,7 @@ pub enum Step {
     EndUpload,
 }
 
-/// How often each operation was done, and how often it was rightly refused.
+/// Per operation: the number of requests, and of expected errors.
 #[derive(Debug, Default)]
 pub struct Tally(BTreeMap<Step, (u32, u32)>);
 
@@ -106,14 +106,13 @@ impl fmt::Display for Tally {
     }
 }
 
-/// One worker with its two buckets.
 #[derive(Debug)]
 pub struct Worker {
     pub s3: Client,
     pub chance: StdRng,
-    /// The first never has versions.
+    /// The first is never versioned.
     pub buckets: [Bucket; 2],
-    /// What is being done, for the message of a disagreement.
+    /// Describes the current operation, for failure messages.
     pub at: String,
     tally: Tally,
     step: Step,
@@ -125,7 +124,7 @@ impl Worker {
         Self { s3, chance, buckets, at: String::new(), tally: Tally::default(), step: Step::Put }
     }
 
-    /// Does so many operations, then looks at everything, and clears it away.
+    /// Runs the operations, then verifies and deletes everything.
     pub async fn run(mut self, operations: usize) -> Tally {
         for bucket in &self.buckets {
             self.s3.create_bucket().bucket(&bucket.name).send().await.unwrap();
@@ -159,12 +158,11 @@ impl Worker {
         self.tally
     }
 
-    /// Says what is being done, and to which bucket.
+    /// Adds details of the current operation to failure messages.
     pub fn doing(&mut self, of: usize, what: impl fmt::Debug) {
         self.at = format!("{} {:?} {} {what:?}", self.at, self.step, self.buckets[of].name);
     }
 
-    /// Counts a refusal.
     pub fn refused(&mut self) {
         self.tally.0.entry(self.step).or_default().1 += 1;
     }
@@ -173,7 +171,7 @@ impl Worker {
         assert!(expected == found, "{}\n expected {expected:?}\n found    {found:?}", self.at);
     }
 
-    /// An answer that should be a refusal, where `expected` has one: the answer if both say yes.
+    /// Compares a result with the expected one. Returns the output if both are successes.
     pub fn judged<T: fmt::Debug, E>(
         &mut self,
         expected: Result<(), Refusal>,
@@ -198,16 +196,16 @@ impl Worker {
         (*KEYS.choose(&mut self.chance).expect("there are keys")).to_owned()
     }
 
-    /// A key that is likely there.
+    /// A key that probably exists.
     pub fn key_of(&mut self, of: usize) -> String {
         if self.chance.random_ratio(1, 5) || self.buckets[of].keys.is_empty() {
             return self.key();
         }
         let nth = self.chance.random_range(0..self.buckets[of].keys.len());
-        self.buckets[of].keys.keys().nth(nth).expect("it is below their number").clone()
+        self.buckets[of].keys.keys().nth(nth).expect("the index is in range").clone()
     }
 
-    /// A key with a version of it, or without; sometimes one that is gone.
+    /// A key and an optional version id, which is occasionally a deleted one.
     pub fn key_and_version(&mut self, of: usize) -> (String, Option<String>) {
         let key = self.key_of(of);
         if self.chance.random_ratio(1, 12)
@@ -224,7 +222,7 @@ impl Worker {
         (key, version)
     }
 
-    /// A body: mostly small, now and then around the borders where objects are laid out in another way.
+    /// A random body: usually small, sometimes near a size where the storage layout changes.
     pub fn body(&mut self) -> Bytes {
         const MIB: usize = 1 << 20;
         let length = match self.chance.random_range(0..100) {
@@ -241,7 +239,7 @@ impl Worker {
         ["blue", "green"].choose(&mut self.chance).filter(|_| self.chance.random_ratio(1, 2)).map(|&c| c.to_owned())
     }
 
-    /// Mostly nothing is demanded.
+    /// A random precondition, usually none.
     pub fn condition(&mut self, of: usize, key: &str) -> Condition {
         match self.chance.random_range(0..10) {
             0 => Condition::Absent,
@@ -250,7 +248,7 @@ impl Worker {
         }
     }
 
-    /// The tag of what is under a key, or another one.
+    /// The key's current ETag, or a wrong one.
     pub fn tag(&mut self, of: usize, key: &str) -> String {
         match self.buckets[of].find(key, None) {
             Ok((_, object)) if self.chance.random_ratio(2, 3) => object.etag.clone(),
@@ -259,7 +257,6 @@ impl Worker {
     }
 }
 
-/// The metadata that a colour stands for.
 pub fn metadata(colour: Option<&str>) -> Option<HashMap<String, String>> {
     colour.map(|colour| HashMap::from([("colour".to_owned(), colour.to_owned())]))
 }

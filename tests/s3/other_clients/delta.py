@@ -1,4 +1,4 @@
-"""Delta tables: every commit is a PUT that must not replace another one, so writers at the same time must not lose rows."""
+"""Delta tables: each commit is a conditional PUT, so concurrent writers must not lose rows."""
 import os
 import sys
 import threading
@@ -51,7 +51,7 @@ table.delete("n < 5")
 table.optimize.compact()
 table.vacuum(retention_hours=0, enforce_retention_duration=False, dry_run=False)
 assert sorted(deltalake.DeltaTable(TABLE, storage_options=OPTIONS).to_pyarrow_table()["n"].to_pylist()) == wanted[5:]
-print("all of it holds", flush=True)
-# Arrow and Delta each have threads of their own, and now and then the interpreter's end finds one of them still running and
-# aborts. Everything was said by then.
+print("all checks passed", flush=True)
+# Arrow and Delta run background threads that occasionally abort the interpreter during shutdown.
+# All checks have passed by now, so exit immediately.
 os._exit(0)

@@ -1,4 +1,4 @@
-"""Parquet files, written and read by Arrow; and by DuckDB where its extension for HTTP can be had."""
+"""Parquet files written and read by Arrow, and by DuckDB if its HTTP extension is available."""
 import os
 import sys
 
@@ -22,7 +22,7 @@ assert data.count_rows() == COUNT
 some = data.to_table(columns=["n"], filter=(dataset.field("day") == 3) & (dataset.field("n") < 70))
 assert sorted(some["n"].to_pylist()) == list(range(3, 70, 7))
 
-# One large file by parts: Arrow streams it without knowing its length.
+# A large file, which Arrow streams as a multipart upload of unknown length.
 with filesystem.open_output_stream("parquet/stream") as stream:
     for number in range(40):
         stream.write(bytes([number]) * (1 << 20))
@@ -35,7 +35,7 @@ try:
     connection.install_extension("httpfs")
     connection.load_extension("httpfs")
 except duckdb.Error as error:
-    # Extensions come from a server of their own, which is not always within reach.
+    # Extensions are downloaded from a server that may be unreachable.
     print("SKIPPED: DuckDB has no httpfs:", str(error).splitlines()[0])
 else:
     connection.execute(
@@ -47,4 +47,4 @@ else:
     connection.execute("COPY (SELECT range AS n FROM range(3000000)) TO 's3://parquet/out.parquet'")
     assert connection.execute("SELECT max(n) FROM 's3://parquet/out.parquet'").fetchone() == (2999999,)
 filesystem.delete_dir("parquet")
-print("all of it holds")
+print("all checks passed")

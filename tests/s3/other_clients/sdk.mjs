@@ -1,4 +1,4 @@
-// The AWS SDK for JavaScript: the daily operations, a managed upload in parts, presigned URLs, conditions.
+// The AWS SDK for JavaScript: basic operations, a managed multipart upload, presigned URLs and conditional requests.
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import * as sdk from "@aws-sdk/client-s3";
@@ -27,7 +27,7 @@ await upload.done();
 assert.ok((await read("large")).equals(large));
 assert.match((await s3.headObject({ Bucket, Key: "large" })).ETag, /-4"$/);
 
-// By itself this SDK signs the checksum of an empty body into the URL, which no body that is sent to it can have.
+// By default this SDK signs the checksum of an empty body into the URL, so any real upload would fail.
 const signer = new sdk.S3({ endpoint: process.argv.at(-1), forcePathStyle: true, requestChecksumCalculation: "WHEN_REQUIRED" });
 const put = await getSignedUrl(signer, new sdk.PutObjectCommand({ Bucket, Key: "by url" }), { expiresIn: 60 });
 assert.equal((await fetch(put, { method: "PUT", body: "by url" })).status, 200);
@@ -44,4 +44,4 @@ assert.deepEqual(keys, ["by url", "copy", "dir/ü +%", "large"]);
 const deleted = await s3.deleteObjects({ Bucket, Delete: { Objects: keys.map((Key) => ({ Key })) } });
 assert.equal(deleted.Deleted.length, 4);
 await s3.deleteBucket({ Bucket });
-console.log("all of it holds");
+console.log("all checks passed");
