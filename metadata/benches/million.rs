@@ -35,7 +35,8 @@ const REST: Duration = Duration::from_secs(5);
 fn main() {
     let objects = std::env::var("CAIRN_BENCH_OBJECTS").ok().and_then(|n| n.parse().ok()).unwrap_or(1_000_000);
     let parent = std::env::var_os("CAIRN_BENCH_DIR").map_or_else(std::env::temp_dir, Into::into);
-    let dir = tempfile::Builder::new().prefix("cairn-million").tempdir_in(parent).expect("create a temporary directory");
+    let dir =
+        tempfile::Builder::new().prefix("cairn-million").tempdir_in(parent).expect("create a temporary directory");
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
     println!("{objects} objects in {}", dir.path().display());
     runtime.block_on(measure(dir.path(), objects));
@@ -108,7 +109,8 @@ async fn flush(client: &Client, bucket: BucketId, numbers: std::ops::Range<u64>,
     let ticket = client.begin_write();
     let (session, stripe) = (ticket.id().session, StripeId(ticket.id()));
     let geometry = Geometry::standard_for(6);
-    let shape = StripeShape::holding(4096 * (numbers.end - numbers.start), geometry, 4096).expect("a valid stripe size");
+    let shape =
+        StripeShape::holding(4096 * (numbers.end - numbers.start), geometry, 4096).expect("a valid stripe size");
     let positions = (0..6).map(|n| PlacedChunk { drive: DriveId(n), write: ticket.another() }).collect();
     let mut operations = vec![Operation::MakeStripe { id: stripe, shape, positions }];
     for (ordinal, number) in (0..).zip(numbers) {

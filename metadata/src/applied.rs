@@ -315,7 +315,11 @@ impl Applied {
 impl AppliedState {
     fn take(&mut self, step: &Step<'_>) {
         let before = self.last.map_or(0, |last| last.index + 1);
-        assert!(step.position.index >= before, "entries must be applied in order: got {:?}, expected at least {before}", step.position);
+        assert!(
+            step.position.index >= before,
+            "entries must be applied in order: got {:?}, expected at least {before}",
+            step.position
+        );
         self.last = Some(step.position);
         let times = step.times.unwrap_or_default();
         let sure = self.sure_time().max(times.sure);

@@ -92,7 +92,9 @@ impl Applier {
 
 /// The failure for an entry that needs a newer state machine than this node supports.
 pub(crate) fn too_new(index: LogIndex, found: u8, known: u8) -> NodeFailure {
-    let reason = format!("it requires state machine version {found}, but this node supports only up to {known}; upgrade this node");
+    let reason = format!(
+        "it requires state machine version {found}, but this node supports only up to {known}; upgrade this node"
+    );
     NodeFailure::Entry { index: index.0, reason }
 }
 

@@ -142,9 +142,17 @@ mod tests {
         let mut calendar = Calendar::default();
         assert_eq!(calendar.assign((wall(YEARS), at(7)), both(0), false), both(0));
         calendar.agree(wall(3600), at(8));
-        assert_eq!(calendar.assign((wall(YEARS), at(9)), both(0), false), both(3606), "the whole cluster was down for an hour");
+        assert_eq!(
+            calendar.assign((wall(YEARS), at(9)), both(0), false),
+            both(3606),
+            "the whole cluster was down for an hour"
+        );
         calendar.agree(wall(10), at(9));
-        assert_eq!(calendar.assign((wall(YEARS), at(10)), both(3606), false), both(3607), "an earlier quorum time does not move it back");
+        assert_eq!(
+            calendar.assign((wall(YEARS), at(10)), both(3606), false),
+            both(3607),
+            "an earlier quorum time does not move it back"
+        );
     }
 
     #[test]

@@ -89,7 +89,10 @@ impl NodeConfig {
         assert!(self.piece_bytes > 0, "piece_bytes must be at least 1");
         assert!((1..=FUNCTION_VERSION).contains(&self.function), "unsupported state machine version");
         let sessions = self.sessions;
-        assert!(sessions.renew_at_most <= sessions.renew_at_least, "the minimum renewal interval must not exceed the maximum");
+        assert!(
+            sessions.renew_at_most <= sessions.renew_at_least,
+            "the minimum renewal interval must not exceed the maximum"
+        );
         assert!(sessions.renew_at_least < sessions.term, "sessions must be renewed before they expire");
     }
 }
@@ -132,7 +135,9 @@ impl Work {
                 Ok(done) => done,
                 Err(error) => match error.try_into_panic() {
                     Ok(panic) => std::panic::resume_unwind(panic),
-                    Err(cancelled) => panic!("blocking task was cancelled, which happens only at runtime shutdown: {cancelled}"),
+                    Err(cancelled) => {
+                        panic!("blocking task was cancelled, which happens only at runtime shutdown: {cancelled}")
+                    }
                 },
             },
         }

@@ -323,7 +323,10 @@ impl MetadataNode {
 
     /// Changes where runs are stored. Existing runs are copied in the background.
     pub fn set_run_places(&self, places: RunPlaces) {
-        assert!(places.copies > 0 && places.copies <= places.directories.len(), "each copy of a run needs its own directory");
+        assert!(
+            places.copies > 0 && places.copies <= places.directories.len(),
+            "each copy of a run needs its own directory"
+        );
         self.inner.run_places.change(|now| std::mem::replace(now, places.clone()) != places);
     }
 
@@ -415,7 +418,9 @@ impl MetadataNode {
         match tokio::time::timeout(patience, leadership.wait_for(|known| known.leader == Some(to))).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ChangeError::Unavailable("the metadata node has stopped".into())),
-            Err(_) => Err(ChangeError::Unavailable(format!("member {to} did not become the leader within {patience:?}"))),
+            Err(_) => {
+                Err(ChangeError::Unavailable(format!("member {to} did not become the leader within {patience:?}")))
+            }
         }
     }
 
@@ -427,7 +432,9 @@ impl MetadataNode {
             return Err(ChangeError::Refused("this member is not the leader".into()));
         }
         if inner.raft.members().iter().filter(|member| member.votes).count() > 1 {
-            return Err(ChangeError::Refused("the cluster has several voters, so a majority of their clocks confirms the time".into()));
+            return Err(ChangeError::Refused(
+                "the cluster has several voters, so a majority of their clocks confirms the time".into(),
+            ));
         }
         let wall = inner.clock.wall();
         inner.calendar.lock().unwrap_or_else(PoisonError::into_inner).agree(wall, inner.clock.elapsed());
@@ -464,7 +471,11 @@ fn open_rows(options: RowsOptions, mark: Option<&Mark>, config: &NodeConfig) -> 
         None => RunSet::empty(),
     };
     if let Some(mark) = mark {
-        assert_eq!(mark.applied.last.map(|last| last.index), Some(set.index().0), "checkpoint and run set must be at the same index");
+        assert_eq!(
+            mark.applied.last.map(|last| last.index),
+            Some(set.index().0),
+            "checkpoint and run set must be at the same index"
+        );
     }
     Rows::open(options, &set, &config.run_directories).map_err(|error| StartError::Rows(error.into()))
 }

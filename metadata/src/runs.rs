@@ -169,7 +169,11 @@ impl Keeper {
                 let rows = &store.rows;
                 let frozen = store.applied.cut(|state| rows.freeze().map(|at| at.map(|index| (index, state.clone()))));
                 let Some((index, state)) = frozen? else { return Ok(()) };
-                assert_eq!(state.last.map(|last| last.index), Some(index.0), "the memtable must be frozen at the applied index");
+                assert_eq!(
+                    state.last.map(|last| last.index),
+                    Some(index.0),
+                    "the memtable must be frozen at the applied index"
+                );
                 state
             }
         };

@@ -52,7 +52,9 @@ impl Suspicion {
             match change(directory) {
                 Ok(()) => {}
                 Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) => {}
-                Err(error) => tracing::warn!(directory = %directory.display(), %error, "cannot update the metadata corruption marker"),
+                Err(error) => {
+                    tracing::warn!(directory = %directory.display(), %error, "cannot update the metadata corruption marker")
+                }
             }
         }
     }

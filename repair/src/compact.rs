@@ -213,7 +213,10 @@ impl Compaction {
             }
             let compacted = meter.progress().stripes_compacted;
             last = self.pass(last.after, regular, state.is_some()).await.unwrap_or_else(|error| {
-                tracing::warn!(error = &error as &dyn std::error::Error, "stripe compaction failed; it will be retried");
+                tracing::warn!(
+                    error = &error as &dyn std::error::Error,
+                    "stripe compaction failed; it will be retried"
+                );
                 meter.failed(&error);
                 Passed { after: last.after, lacks_space: false }
             });

@@ -421,10 +421,10 @@ impl Loop {
             Err(RepairError::Halted) => {}
             Err(RepairError::NoDrive(_)) => {
                 self.parts.meter.update(|progress| progress.waiting_for_a_drive += 1);
-                self.parts
-                    .meter
-                    .jobs()
-                    .waits(JobKind::Rebuild, "no eligible drive has free space for these stripes; add one with `cairn drive add`".to_owned());
+                self.parts.meter.jobs().waits(
+                    JobKind::Rebuild,
+                    "no eligible drive has free space for these stripes; add one with `cairn drive add`".to_owned(),
+                );
             }
             Err(error) => {
                 done.failed += 1;

@@ -67,9 +67,7 @@ pub enum CannotDrain {
         left: usize,
     },
     /// The remaining drives have too little free space.
-    #[error(
-        "{bytes} bytes must move, but the other drives have only {room_bytes} free; delete objects or add drives"
-    )]
+    #[error("{bytes} bytes must move, but the other drives have only {room_bytes} free; delete objects or add drives")]
     TooLittleRoom {
         /// The bytes to move.
         bytes: u64,

@@ -82,7 +82,9 @@ impl FromStr for Moment {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let found = Self::ALL.into_iter().find(|moment| moment.name() == text);
-        found.ok_or_else(|| format!("unknown failpoint {text:?}; expected one of {}", Self::ALL.map(Self::name).join(", ")))
+        found.ok_or_else(|| {
+            format!("unknown failpoint {text:?}; expected one of {}", Self::ALL.map(Self::name).join(", "))
+        })
     }
 }
 

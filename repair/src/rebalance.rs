@@ -53,7 +53,8 @@ pub fn moves(
             load.get(&to).copied().unwrap_or(0) + usize::from(from != to)
         };
         let pairs = (0..leaving.len()).flat_map(|from| (0..targets.len()).map(move |to| (from, to)));
-        let (from, to) = pairs.min_by_key(|&(from, to)| gains(from, to)).expect("there is one target per moving position");
+        let (from, to) =
+            pairs.min_by_key(|&(from, to)| gains(from, to)).expect("there is one target per moving position");
         let (position, target) = (leaving.remove(from), targets.remove(to));
         *load.entry(node(&row.positions[usize::from(position)].drive)).or_default() -= 1;
         *load.entry(node(&target)).or_default() += 1;

@@ -242,7 +242,10 @@ impl Recoding {
         let mut known = BTreeMap::new();
         while self.0.rest(self.0.config.recode_interval).await {
             if let Err(error) = self.pass(&mut known).await {
-                tracing::warn!(error = &error as &dyn std::error::Error, "cannot re-encode a bucket for its new profile; retrying");
+                tracing::warn!(
+                    error = &error as &dyn std::error::Error,
+                    "cannot re-encode a bucket for its new profile; retrying"
+                );
                 self.0.meter.failed(&error);
             }
         }

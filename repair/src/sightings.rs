@@ -84,7 +84,11 @@ mod tests {
     fn plausible_timestamp_is_kept() {
         let (mut sightings, row) = (Sightings::default(), row(7, 20_000));
         sightings.look(&BTreeMap::from([(DRIVE, row.clone())]), at(100));
-        assert_eq!(sightings.changed(DRIVE, &row, WallTime(50_000)), WallTime(20_000), "the change predates this daemon");
+        assert_eq!(
+            sightings.changed(DRIVE, &row, WallTime(50_000)),
+            WallTime(20_000),
+            "the change predates this daemon"
+        );
         sightings.look(&BTreeMap::new(), at(101));
         assert_eq!(
             sightings.changed(DRIVE, &row, WallTime(51_000)),

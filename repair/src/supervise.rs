@@ -98,8 +98,11 @@ impl fmt::Display for Held {
                 )
             }
             Self::TooFewLeft { left, least } => {
-                write!(f, "no drive is declared lost: only {left} would remain, and at least {least} are required; \
-                 restore the nodes or add drives")
+                write!(
+                    f,
+                    "no drive is declared lost: only {left} would remain, and at least {least} are required; \
+                 restore the nodes or add drives"
+                )
             }
         }
     }
@@ -247,7 +250,10 @@ impl Supervision {
                 self.wake.notify_one();
             }
             if let Err(error) = self.look(&heard, &mut failing, began).await {
-                tracing::warn!(error = &error as &dyn std::error::Error, "cannot check node and drive health; retrying");
+                tracing::warn!(
+                    error = &error as &dyn std::error::Error,
+                    "cannot check node and drive health; retrying"
+                );
                 self.meter.failed(&error);
                 look.reset_after(self.config.retry_delay);
             }

@@ -135,7 +135,10 @@ fn space(runtime: &Runtime) {
                 ratio(given),
                 ratio(given - accounts.free_bytes),
             );
-            assert!(given.abs_diff(accounts.allocated_bytes()) <= MIB, "space accounting matches the file system: {accounts:?}");
+            assert!(
+                given.abs_diff(accounts.allocated_bytes()) <= MIB,
+                "space accounting matches the file system: {accounts:?}"
+            );
         }
     });
 }

@@ -80,11 +80,7 @@ pub enum Inspect {
 pub enum DirError {
     /// An I/O error. The state of the drive is unknown.
     #[error("{path}: cannot {doing}", path = path.display())]
-    Io {
-        doing: &'static str,
-        path: PathBuf,
-        source: io::Error,
-    },
+    Io { doing: &'static str, path: PathBuf, source: io::Error },
     /// The filesystem is too small or too full for a new drive. Use a larger one.
     #[error(
         "{path} is too small for a drive: its filesystem has {total_mib} MiB, of which {free_mib} MiB are free; \
@@ -107,16 +103,9 @@ pub enum DirError {
     #[error("{} is not a drive: it is empty; check that the disk is mounted", .0.display())]
     NotADrive(PathBuf),
     #[error("{path} is not a drive and contains other files: {names}; use an empty directory", path = path.display(), names = list(names))]
-    Foreign {
-        path: PathBuf,
-        names: Vec<String>,
-    },
+    Foreign { path: PathBuf, names: Vec<String> },
     #[error("{path} already holds {drive:?} of {cluster:?}", path = path.display())]
-    AlreadyADrive {
-        path: PathBuf,
-        drive: DriveId,
-        cluster: ClusterId,
-    },
+    AlreadyADrive { path: PathBuf, drive: DriveId, cluster: ClusterId },
     /// Restore the file or replace the drive.
     #[error("{file} is damaged: {what}", file = file.display())]
     Corrupt {
@@ -125,33 +114,19 @@ pub enum DirError {
         what: String,
     },
     #[error("{path} has drive format {found}, but this release supports up to {DRIVE_FORMAT_VERSION}; run a newer release", path = path.display())]
-    Newer {
-        path: PathBuf,
-        found: u32,
-    },
+    Newer { path: PathBuf, found: u32 },
     /// Written by an earlier build whose format is no longer read.
     #[error(
         "{path} has drive format {found}, which is no longer supported (this release uses {DRIVE_FORMAT_VERSION}). Nothing was \
          changed. Copy the objects out with the build that wrote it, and start this one on empty directories",
         path = path.display()
     )]
-    Older {
-        path: PathBuf,
-        found: u32,
-    },
+    Older { path: PathBuf, found: u32 },
     #[error("{path} belongs to {found:?}, not to {expected:?}", path = path.display())]
-    OtherCluster {
-        path: PathBuf,
-        found: ClusterId,
-        expected: ClusterId,
-    },
+    OtherCluster { path: PathBuf, found: ClusterId, expected: ClusterId },
     /// A different drive of this cluster is mounted at the path.
     #[error("{path} holds {found:?}, not {expected:?}", path = path.display())]
-    OtherDrive {
-        path: PathBuf,
-        found: DriveId,
-        expected: DriveId,
-    },
+    OtherDrive { path: PathBuf, found: DriveId, expected: DriveId },
 }
 
 fn list(names: &[String]) -> String {

@@ -44,9 +44,7 @@ pub enum InvalidEnlistment {
     Corrupt(String),
     /// Written by a newer release.
     #[error("format version {found}, but this release supports up to {MEMBER_FORMAT_VERSION}")]
-    Newer {
-        found: u32,
-    },
+    Newer { found: u32 },
 }
 
 #[derive(Deserialize)]

@@ -68,14 +68,10 @@ pub enum InvalidIdentity {
     Corrupt(String),
     /// Written by a newer release.
     #[error("format version {found}, but this release supports up to {DRIVE_FORMAT_VERSION}")]
-    Newer {
-        found: u32,
-    },
+    Newer { found: u32 },
     /// Written by an earlier build. There is no migration.
     #[error("format version {found} is no longer supported")]
-    Older {
-        found: u32,
-    },
+    Older { found: u32 },
 }
 
 /// The only field common to all versions, which is read first.

@@ -46,32 +46,20 @@ pub struct OpenReport {
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error("cannot open the chunk journal of drive {drive}")]
-    Journal {
-        drive: DriveId,
-        source: Box<JournalError>,
-    },
+    Journal { drive: DriveId, source: Box<JournalError> },
     /// The drive has failed or is not mounted.
     #[error("the directory of drive {drive} cannot be used: {why}")]
-    Directory {
-        drive: DriveId,
-        why: String,
-    },
+    Directory { drive: DriveId, why: String },
     /// The drive has failed or is not mounted.
     #[error("cannot get the free space of drive {drive}")]
-    Space {
-        drive: DriveId,
-        source: std::io::Error,
-    },
+    Space { drive: DriveId, source: std::io::Error },
     /// The chunks were written by a newer release.
     #[error(
         "drive {drive} holds chunks of format version {found}, but this release supports up to {}; run a \
          newer release",
         cairn_core::chunk::CHUNK_HEAD_VERSION
     )]
-    Newer {
-        drive: DriveId,
-        found: u8,
-    },
+    Newer { drive: DriveId, found: u8 },
 }
 
 /// A recovered journal with a matching index.

@@ -19,7 +19,9 @@ const STEP_BYTES: u32 = 1024 * 1024;
 #[derive(Debug)]
 pub(crate) enum Unsound {
     /// Written by a newer release, so it cannot be verified.
-    Newer { found: u8 },
+    Newer {
+        found: u8,
+    },
     Damaged(String),
     /// The body could not be read.
     Read(io::Error),

@@ -34,8 +34,10 @@ pub struct SecretCipher {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecryptSecretError {
     /// A newer release wrote it.
-    #[error("the encrypted secret has format version {found}, but this release supports only up to {VERSION}; \
-     upgrade this node")]
+    #[error(
+        "the encrypted secret has format version {found}, but this release supports only up to {VERSION}; \
+     upgrade this node"
+    )]
     Newer {
         /// The stored format version.
         found: u8,

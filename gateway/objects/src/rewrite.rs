@@ -68,9 +68,7 @@ pub async fn source_body(
 /// mistake, and can be retried.
 pub fn source_error(fault: ObjectError) -> ObjectError {
     match fault {
-        ObjectError::Upload(broken) => {
-            ObjectError::Unavailable(format!("cannot read the copy source: {broken}"))
-        }
+        ObjectError::Upload(broken) => ObjectError::Unavailable(format!("cannot read the copy source: {broken}")),
         fault => fault,
     }
 }

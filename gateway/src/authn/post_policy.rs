@@ -105,9 +105,9 @@ impl PostPolicy {
                         Ok(())
                     }
                     ("eq" | "starts-with", Value::String(field), Value::String(value)) => {
-                        let field = field.strip_prefix('$').ok_or_else(|| {
-                            invalid("Invalid Condition: a field name must begin with a dollar sign.")
-                        })?;
+                        let field = field
+                            .strip_prefix('$')
+                            .ok_or_else(|| invalid("Invalid Condition: a field name must begin with a dollar sign."))?;
                         self.demand(field, value, operator == "starts-with");
                         Ok(())
                     }
@@ -227,7 +227,11 @@ mod tests {
         let denied = Some("AccessDenied".to_owned());
         assert_eq!(judged(conditions, sound, "b", 1), denied, "expired");
         assert_eq!(judged(conditions, sound, "c", 0), denied, "another bucket");
-        assert_eq!(judged(conditions, &[("key", "User/a"), ("acl", "private")], "b", 0), denied, "values are case-sensitive");
+        assert_eq!(
+            judged(conditions, &[("key", "User/a"), ("acl", "private")], "b", 0),
+            denied,
+            "values are case-sensitive"
+        );
         assert_eq!(judged(conditions, &[("key", "user/a")], "b", 0), denied, "a field is missing");
         let more = [sound, &[("x-amz-meta-a", "1")]].concat();
         assert_eq!(judged(conditions, &more, "b", 0), denied, "extra field");

@@ -48,7 +48,10 @@ pub fn detect(head: &request::Parts, pairs: &[Pair<'_>]) -> S3Result<AuthScheme>
         // s3s would buffer the whole form in memory, regardless of its signature.
         return match ways {
             0 => Ok(AuthScheme::Form),
-            _ => Err(s3_error!(InvalidRequest, "A POST form must be signed in its fields, not in a header or the query string.")),
+            _ => Err(s3_error!(
+                InvalidRequest,
+                "A POST form must be signed in its fields, not in a header or the query string."
+            )),
         };
     }
     let Some(by_header) = by_header else {

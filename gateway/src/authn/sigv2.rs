@@ -147,7 +147,9 @@ impl SigV2Signature {
             (access_key, signature, judge_date(&head.headers, now)?)
         };
         if let Some(name) = kept.keys().find(|name| !SIGNED.contains(name) && !HARMLESS.contains(name)) {
-            return Err(denied(&format!("Signature Version 2 does not cover the parameter {name}. Use Signature Version 4.")));
+            return Err(denied(&format!(
+                "Signature Version 2 does not cover the parameter {name}. Use Signature Version 4."
+            )));
         }
         let amz = amz_headers(&head.headers, &hoisted)?;
         let one = |name: HeaderName| {
@@ -227,10 +229,7 @@ fn judge_headers(headers: &HeaderMap) -> S3Result<()> {
     }
     let payload = headers.get("x-amz-content-sha256").is_some_and(|value| value != "UNSIGNED-PAYLOAD");
     if payload || headers.contains_key("x-amz-decoded-content-length") {
-        return Err(s3_error!(
-            InvalidRequest,
-            "Signed and chunked payloads require Signature Version 4."
-        ));
+        return Err(s3_error!(InvalidRequest, "Signed and chunked payloads require Signature Version 4."));
     }
     Ok(())
 }

@@ -128,8 +128,7 @@ impl RequestMetrics {
     }
 
     pub fn register(&self, registry: &mut Registry) {
-        let requests =
-            "Completed requests by operation and status; operation \"none\" means rejected before the \
+        let requests = "Completed requests by operation and status; operation \"none\" means rejected before the \
              operation was known";
         registry.register("requests", requests, self.requests.clone());
         registry.register("request_seconds", "Seconds until the response began, by operation", self.seconds.clone());
@@ -169,7 +168,11 @@ mod tests {
         traffic.record(CompletedRequest { operation: None, status: 403, sent_bytes: 7, ..answered });
         traffic.record(CompletedRequest { received_bytes: 2 << 20, ..answered });
         traffic.record(CompletedRequest { status: 503, received_bytes: 0, ..answered });
-        assert_eq!(traffic.foreground().writes.take().quantiles().count, 2, "large writes are excluded from client latency");
+        assert_eq!(
+            traffic.foreground().writes.take().quantiles().count,
+            2,
+            "large writes are excluded from client latency"
+        );
         let text = told(&traffic);
         for line in [
             "cairn_requests_total{operation=\"PutObject\",status=\"200\"} 3",

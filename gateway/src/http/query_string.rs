@@ -52,7 +52,8 @@ fn decode(text: &str) -> S3Result<Cow<'_, str>> {
 /// Returns `uri` with its query replaced.
 pub fn with_query(uri: &Uri, query: &str) -> Uri {
     let mark = if query.is_empty() { "" } else { "?" };
-    let path = PathAndQuery::try_from([uri.path(), mark, query].concat()).expect("the path and the query come from a valid URI");
+    let path = PathAndQuery::try_from([uri.path(), mark, query].concat())
+        .expect("the path and the query come from a valid URI");
     let mut parts = uri.clone().into_parts();
     parts.path_and_query = Some(path);
     Uri::from_parts(parts).expect("only the query changed")

@@ -64,7 +64,8 @@ impl RequestId {
         let write = |number: u64, to: &mut [u8], case| _ = hex_simd::encode(&number.to_be_bytes(), to.as_out(), case);
         write(self.node.0, &mut text[..DIGITS], AsciiCase::Lower);
         write(self.number, &mut text[DIGITS + 1..], AsciiCase::Upper);
-        [&text[DIGITS + 1..], &text].map(|text| HeaderValue::from_bytes(text).expect("hex digits are a valid header value"))
+        [&text[DIGITS + 1..], &text]
+            .map(|text| HeaderValue::from_bytes(text).expect("hex digits are a valid header value"))
     }
 }
 

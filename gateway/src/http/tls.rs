@@ -44,16 +44,10 @@ pub struct TlsFiles {
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error("{path}: {source}", path = path.display())]
-    File {
-        path: PathBuf,
-        source: io::Error,
-    },
+    File { path: PathBuf, source: io::Error },
     /// The content of a file is invalid.
     #[error("{path}: {what}", path = path.display())]
-    Malformed {
-        path: PathBuf,
-        what: String,
-    },
+    Malformed { path: PathBuf, what: String },
     /// The key file is accessible to all users.
     #[error("{path} is readable by all users: run `chmod o-rwx {path}`", path = .0.display())]
     Open(PathBuf),

@@ -30,15 +30,10 @@ pub enum GatewayError {
     Body(#[from] BodyError),
     /// The client's cached copy is current.
     #[error("not modified")]
-    NotModified {
-        etag: Etag,
-        modified: WallTime,
-    },
+    NotModified { etag: Etag, modified: WallTime },
     /// The range starts beyond the end of the object.
     #[error("the range lies outside of {size} bytes")]
-    InvalidRange {
-        size: u64,
-    },
+    InvalidRange { size: u64 },
     /// The request violates the S3 protocol or is denied.
     #[error("{0}")]
     Request(S3Error),

@@ -4,9 +4,7 @@ use cairn_iam::acl::{CannedAcl, canned_grants};
 use cairn_iam::display_name;
 use cairn_state_machine::rows::acl::{Acl, GRANTS_MAX, Grant, Grantee, Permission};
 use http::HeaderMap;
-use s3s::dto::{
-    AccessControlPolicy, Grant as S3Grant, Grantee as S3Grantee, Owner, Permission as S3Permission, Type,
-};
+use s3s::dto::{AccessControlPolicy, Grant as S3Grant, Grantee as S3Grantee, Owner, Permission as S3Permission, Type};
 use s3s::{S3Result, s3_error};
 
 const EVERYONE: &str = "http://acs.amazonaws.com/groups/global/AllUsers";

@@ -170,7 +170,8 @@ fn headers(form: &Form, sent: &HeaderMap) -> S3Result<HeaderMap> {
             // allow.
             _ => continue,
         };
-        let header = HeaderName::try_from(header).map_err(|_| s3_error!(InvalidArgument, "{name} is not a valid header name."))?;
+        let header = HeaderName::try_from(header)
+            .map_err(|_| s3_error!(InvalidArgument, "{name} is not a valid header name."))?;
         headers.insert(header, header_value(name, value)?);
     }
     Ok(headers)

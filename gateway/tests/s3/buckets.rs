@@ -126,7 +126,11 @@ async fn delete_objects_deletes_in_bulk() {
     wrong.send().await.refused(400, "BadDigest");
     let wrong = server.http.ask("POST", "/bucket?delete=").payload(&crate::support::signer::hash(b"else")).body(body);
     wrong.send().await.refused(400, "XAmzContentSHA256Mismatch");
-    assert_eq!(server.http.get("/bucket?list-type=2").await.ok().all("Key"), ["c"], "rejected requests deleted nothing");
+    assert_eq!(
+        server.http.get("/bucket?list-type=2").await.ok().all("Key"),
+        ["c"],
+        "rejected requests deleted nothing"
+    );
     let partly = ask(list(&["c", &"k".repeat(1025)], false)).send().await.ok();
     assert_eq!((partly.all("Code"), partly.all("Deleted").len()), (vec!["KeyTooLongError".to_owned()], 1));
     let keys: Vec<String> = (0..1000).map(|number| format!("{number:0>1000}")).collect();

@@ -134,5 +134,7 @@ async fn client_disconnect_cancels_pending_drive_reads() {
     };
     tokio::time::timeout(Duration::from_secs(30), until_asked(true)).await.expect("the read reaches the drives");
     client.abort();
-    tokio::time::timeout(Duration::from_secs(30), until_asked(false)).await.expect("the read is cancelled with its client");
+    tokio::time::timeout(Duration::from_secs(30), until_asked(false))
+        .await
+        .expect("the read is cancelled with its client");
 }

@@ -368,7 +368,10 @@ async fn read_failure_after_first_byte_aborts_connection() {
         }
     };
     assert_eq!(ended, "with an error");
-    assert!(received.len() < body.len() && body.starts_with(&received), "the received bytes are a strict prefix of the object");
+    assert!(
+        received.len() < body.len() && body.starts_with(&received),
+        "the received bytes are a strict prefix of the object"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

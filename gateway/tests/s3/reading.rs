@@ -119,7 +119,11 @@ async fn full_reads_return_checksum() {
     let part = with(&server, "GET", "/bucket/k", &[mode[0], ("range", "bytes=0-3")]).await.ok();
     assert!(!told(&part, "x-amz-checksum-crc64nvme"), "a partial range has no checksum");
     let all = with(&server, "GET", "/bucket/k", &[mode[0], ("range", "bytes=0-99")]).await.ok();
-    assert_eq!((all.status.as_u16(), all.header("x-amz-checksum-crc64nvme")), (206, "rosUhgp5mIg="), "the range covers the object");
+    assert_eq!(
+        (all.status.as_u16(), all.header("x-amz-checksum-crc64nvme")),
+        (206, "rosUhgp5mIg="),
+        "the range covers the object"
+    );
     let head = with(&server, "HEAD", "/bucket/k", &mode).await.ok();
     assert_eq!(head.header("x-amz-checksum-crc64nvme"), "rosUhgp5mIg=");
     let asked = server.http.ask("PUT", "/bucket/asked").header("x-amz-checksum-algorithm", "SHA1").body(BODY);

@@ -93,10 +93,7 @@ pub enum Refusal {
         "it uses inter-node protocol version {responder} and the caller uses version {caller}; upgrade the \
          older node"
     )]
-    Version {
-        responder: u16,
-        caller: u16,
-    },
+    Version { responder: u16, caller: u16 },
     /// The caller should look up the node's address again.
     #[error("the caller expected a different node at this address, which now belongs to node {0}")]
     WrongNode(NodeId),
@@ -121,10 +118,7 @@ pub enum GreetError {
     #[error("{0}")]
     Stranger(&'static str),
     #[error("node {from} rejected the connection: {refusal}")]
-    Refused {
-        from: NodeId,
-        refusal: Refusal,
-    },
+    Refused { from: NodeId, refusal: Refusal },
     /// The address is this node's own, or an attacker reflected this node's hello.
     #[error("this node connected to itself")]
     Myself,
@@ -319,7 +313,8 @@ impl Answerer {
         if hello.receiver != NOBODY && hello.receiver != me {
             return refuse(2, Refusal::WrongNode(me));
         }
-        let class = Class::from_byte(hello.detail).ok_or(GreetError::Stranger("the hello has an unknown traffic class"))?;
+        let class =
+            Class::from_byte(hello.detail).ok_or(GreetError::Stranger("the hello has an unknown traffic class"))?;
         if full(hello.sender, class) {
             return refuse(3, Refusal::Full);
         }

@@ -69,7 +69,10 @@ impl GuardedIo {
         write: impl FnOnce(Pin<&mut BoxStream>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         if self.speech.as_ref().is_some_and(|speech| !speech.allowed()) {
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, "no authenticated request was received")));
+            return Poll::Ready(Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                "no authenticated request was received",
+            )));
         }
         if let Poll::Ready(done) = write(Pin::new(&mut self.stream), context) {
             self.stalled = None;

@@ -136,7 +136,9 @@ async fn gossip_detects_failure_and_excludes_unauthenticated_node() {
     profile.drives = vec![DriveSummary { drive: DriveId(9), writable: false, available_bytes: 77 }];
     members[1].membership.announce(profile.clone()).unwrap();
     for member in members.iter().filter(|member| member.id != NodeId(2)) {
-        member.until("the announcement is received", bound, |list| list.0[&NodeId(2)].profile.as_ref() == Some(&profile)).await;
+        member
+            .until("the announcement is received", bound, |list| list.0[&NodeId(2)].profile.as_ref() == Some(&profile))
+            .await;
     }
     let stopped = members.pop().unwrap();
     let (begun, gone) = (Instant::now(), stopped.id);

@@ -184,7 +184,10 @@ mod tests {
         let kept = buffers.kept();
         assert!(kept.bytes <= KEPT && kept.bytes > KEPT / 2);
         assert_eq!(kept.bytes, kept.buffers.iter().map(Vec::capacity).sum::<usize>());
-        assert!(kept.buffers.iter().all(|buffer| buffer.capacity() > KEPT / 4), "the most recently used buffers are retained");
+        assert!(
+            kept.buffers.iter().all(|buffer| buffer.capacity() > KEPT / 4),
+            "the most recently used buffers are retained"
+        );
     }
 
     #[test]

@@ -98,10 +98,10 @@ pub enum InvalidHead {
     #[error("malformed chunk header: {0}")]
     Malformed(&'static str),
     /// Written by a newer release. The chunk is not damaged.
-    #[error("chunk header has version {found}, but this release supports up to {CHUNK_HEAD_VERSION}; run a newer release")]
-    Newer {
-        found: u8,
-    },
+    #[error(
+        "chunk header has version {found}, but this release supports up to {CHUNK_HEAD_VERSION}; run a newer release"
+    )]
+    Newer { found: u8 },
 }
 
 /// The metadata and block checksums stored in front of a chunk's data.
@@ -242,7 +242,8 @@ impl ChunkHead {
             return Err(InvalidHead::Malformed("block size or length out of bounds"));
         }
         let written = WallTime(u64::from(u32_at(12)) << 32 | u64::from(u32_at(16)));
-        let name = ChunkName::from_slice(&bytes[20..20 + ChunkName::BYTES]).ok_or(InvalidHead::Malformed("invalid chunk name"))?;
+        let name = ChunkName::from_slice(&bytes[20..20 + ChunkName::BYTES])
+            .ok_or(InvalidHead::Malformed("invalid chunk name"))?;
         if name.position as usize >= geometry.positions() {
             return Err(InvalidHead::Malformed("position outside the geometry"));
         }

@@ -21,11 +21,7 @@ pub enum ChunkError {
     NotFound(ChunkName, DriveId),
     /// The chunk is corrupt. Use a degraded read and rebuild it.
     #[error("{chunk} on drive {drive} is damaged: {what}")]
-    Damaged {
-        chunk: ChunkName,
-        drive: DriveId,
-        what: String,
-    },
+    Damaged { chunk: ChunkName, drive: DriveId, what: String },
     /// Place the chunk on another drive.
     #[error("drive {0} is full")]
     Full(DriveId),

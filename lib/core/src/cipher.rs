@@ -45,7 +45,9 @@ impl DataKey {
         let key = Zeroizing::new(*blake3::keyed_hash(&self.0, &extent.to_bytes()).as_bytes());
         let mut stream = Ctr128BE::<Aes256>::new(key.as_slice().into(), &[0u8; 16].into());
         stream.seek(offset);
-        stream.apply_keystream_b2b(from, to).expect("input and output have equal length, and an extent cannot exhaust the counter");
+        stream
+            .apply_keystream_b2b(from, to)
+            .expect("input and output have equal length, and an extent cannot exhaust the counter");
     }
 }
 

@@ -37,8 +37,7 @@ impl SystemEntropy {
 
 impl Entropy for SystemEntropy {
     fn fill(&self, buffer: &mut [u8]) {
-        getrandom::fill(buffer)
-            .expect("the system random number generator is required for unique ids");
+        getrandom::fill(buffer).expect("the system random number generator is required for unique ids");
     }
 }
 

@@ -8,8 +8,10 @@ use crate::units::OBJECT_KEY_BYTES_MAX;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidName {
-    #[error("a bucket name must have 3 to 63 characters from a-z, 0-9, '.' and '-', and begin and end with a letter \
-     or digit")]
+    #[error(
+        "a bucket name must have 3 to 63 characters from a-z, 0-9, '.' and '-', and begin and end with a letter \
+     or digit"
+    )]
     Bucket,
     #[error("a key must not be empty")]
     KeyEmpty,

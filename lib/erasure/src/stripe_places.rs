@@ -25,7 +25,12 @@ impl StripePlaces {
     }
 
     pub(crate) fn check(&self) {
-        assert_eq!(self.positions.len(), self.shape.geometry.positions(), "{} has a location for each position", self.id);
+        assert_eq!(
+            self.positions.len(),
+            self.shape.geometry.positions(),
+            "{} has a location for each position",
+            self.id
+        );
     }
 }
 

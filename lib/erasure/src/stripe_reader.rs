@@ -51,12 +51,7 @@ pub enum ReadStripeError {
     /// Fewer than k chunks were readable. If one was [not found](Self::may_have_moved), reload the stripe's row and
     /// retry. Otherwise the data is unavailable until a drive returns.
     #[error("cannot read {stripe}: {needed} of {positions} chunks are required: {}", in_words(faults))]
-    TooFewChunks {
-        stripe: StripeId,
-        needed: usize,
-        positions: usize,
-        faults: Vec<PositionFault>,
-    },
+    TooFewChunks { stripe: StripeId, needed: usize, positions: usize, faults: Vec<PositionFault> },
 }
 
 impl ReadStripeError {
@@ -205,7 +200,11 @@ impl StripeReader {
             && head.length() == shape.chunk_bytes
             && head.block_bytes() == shape.block_bytes;
         if !fits {
-            return Err(ChunkError::Damaged { chunk, drive, what: format!("header ({head:?}) does not match the stripe's row ({shape:?})") });
+            return Err(ChunkError::Damaged {
+                chunk,
+                drive,
+                what: format!("header ({head:?}) does not match the stripe's row ({shape:?})"),
+            });
         }
         let checked = match wanted {
             ..=CHECKED_HERE_BYTES_MAX => slice.verified(&chunk),

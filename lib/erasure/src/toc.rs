@@ -70,14 +70,12 @@ impl TocEntry {
 pub enum InvalidToc {
     /// The input is too short. Retry with the last `bytes` bytes of the stripe's data.
     #[error("the table of contents takes the last {bytes} bytes of the stripe's data")]
-    Longer {
-        bytes: usize,
-    },
+    Longer { bytes: usize },
     /// Written by a newer release. The stripe is not damaged.
-    #[error("table of contents has version {found}, but this release supports up to {TOC_VERSION}; run a newer release")]
-    Newer {
-        found: u8,
-    },
+    #[error(
+        "table of contents has version {found}, but this release supports up to {TOC_VERSION}; run a newer release"
+    )]
+    Newer { found: u8 },
     /// The data is not this stripe's table of contents. If the chunk checksums matched, it was written incorrectly.
     #[error("malformed table of contents: {0}")]
     Malformed(&'static str),

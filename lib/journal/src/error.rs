@@ -17,11 +17,7 @@ pub enum JournalError {
     /// An I/O error. After a failed write or sync, the outcome of the group is unknown and the journal is
     /// [`JournalError::Poisoned`].
     #[error("{operation} {}: {source}", path.display())]
-    Io {
-        operation: &'static str,
-        path: PathBuf,
-        source: io::Error,
-    },
+    Io { operation: &'static str, path: PathBuf, source: io::Error },
     /// An earlier write or sync failed. Writes are rejected until the journal is reopened; reads still work.
     #[error("the journal rejects writes after an earlier I/O error: {0}")]
     Poisoned(Arc<str>),
@@ -36,10 +32,7 @@ pub enum JournalError {
     },
     /// The record does not fit in a segment. Nothing was written.
     #[error("a record of {length} bytes exceeds the segment limit of {length_max} bytes")]
-    TooLarge {
-        length: u64,
-        length_max: u64,
-    },
+    TooLarge { length: u64, length_max: u64 },
     /// The queue is full. Nothing was written. Wait, or store the record elsewhere.
     #[error("the journal's queue is full")]
     Busy,
@@ -51,10 +44,7 @@ pub enum JournalError {
     Gone(Place),
     /// The record's envelope or header is corrupt. Use another copy and report the fault.
     #[error("{place} is damaged: {what}")]
-    Damaged {
-        place: Place,
-        what: &'static str,
-    },
+    Damaged { place: Place, what: &'static str },
     /// The location holds a different, intact record. Look up the location again.
     #[error("{place} holds {found:?}, not {expected:?}")]
     WrongName {
@@ -65,18 +55,10 @@ pub enum JournalError {
     },
     /// Written by a newer release. Nothing was changed.
     #[error("{}: format version is {found}, but this release supports up to {known}; run a newer release", path.display())]
-    Newer {
-        path: PathBuf,
-        found: u8,
-        known: u8,
-    },
+    Newer { path: PathBuf, found: u8, known: u8 },
     /// The directory holds another kind of journal. Nothing was changed.
     #[error("{}: belongs to a journal of {found}, not of {expected}", path.display())]
-    Foreign {
-        path: PathBuf,
-        found: OwnerKind,
-        expected: OwnerKind,
-    },
+    Foreign { path: PathBuf, found: OwnerKind, expected: OwnerKind },
 }
 
 impl JournalError {

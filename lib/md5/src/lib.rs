@@ -216,7 +216,10 @@ mod tests {
         for words in [compress_eight_lanes(eight, runs), compress_lanes(eight, runs)] {
             (0..LANES_MAX).for_each(|lane| assert_eq!(words.map(|word| word.0[lane]), of(lane)));
         }
-        let four = compress_lanes(BEGIN.map(|word| Lanes([word; LANES])), *runs.first_chunk().expect("LANES is at most LANES_MAX"));
+        let four = compress_lanes(
+            BEGIN.map(|word| Lanes([word; LANES])),
+            *runs.first_chunk().expect("LANES is at most LANES_MAX"),
+        );
         (0..LANES).for_each(|lane| assert_eq!(four.map(|word| word.0[lane]), of(lane)));
         let mut state = BEGIN;
         compress(&mut state, runs[3]);

@@ -24,37 +24,22 @@ pub enum RowsError {
     /// The memtable returned different data than was written to it. No run was created. Recover as for
     /// [`Self::Memtable`].
     #[error("the memtable is corrupt: applied {applied:?}, found {found:?}")]
-    OverlayDiverged {
-        applied: Tally,
-        found: Tally,
-    },
+    OverlayDiverged { applied: Tally, found: Tally },
     /// An earlier memtable failure stopped the store. Recover as for [`Self::Memtable`].
     #[error("the metadata store stopped after a memtable failure and must be reopened")]
     Stopped,
     /// No directory has an intact copy of a run in the set. Fetch it from a peer or restore a drive.
     #[error("no intact copy of {run:?} was found: {}", list(tried))]
-    RunUnavailable {
-        run: RunId,
-        tried: Vec<BadCopy>,
-    },
+    RunUnavailable { run: RunId, tried: Vec<BadCopy> },
     /// A block is unreadable in every copy. Fetch the run from a peer; otherwise its rows are unavailable.
     #[error("block {block} of {run:?} is damaged in every copy: {}", list(tried))]
-    BlockUnavailable {
-        run: RunId,
-        block: usize,
-        tried: Vec<BadCopy>,
-    },
+    BlockUnavailable { run: RunId, block: usize, tried: Vec<BadCopy> },
     /// Writing a run failed without changing the store. Retry with other directories.
     #[error("{}: failed to write run: {source}", path.display())]
-    Write {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    Write { path: PathBuf, source: std::io::Error },
     /// The footer would exceed what readers accept. Nothing has changed; compact fewer runs.
     #[error("the run's footer would exceed the limit of {limit} bytes")]
-    FooterTooLarge {
-        limit: u64,
-    },
+    FooterTooLarge { limit: u64 },
     /// The run set is full. Compact first.
     #[error("the limit of {RUNS_MAX} runs is reached; a compaction is required")]
     TooManyRuns,

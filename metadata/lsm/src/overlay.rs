@@ -34,10 +34,7 @@ pub enum OverlayError {
     #[error("sled panicked while opening a memtable: {0}")]
     Panicked(String),
     #[error("memtable directory {path}: {source}")]
-    Directory {
-        path: std::path::PathBuf,
-        source: std::io::Error,
-    },
+    Directory { path: std::path::PathBuf, source: std::io::Error },
     #[error("the memtable contains a corrupt entry: {0}")]
     Foreign(&'static str),
 }

@@ -101,9 +101,7 @@ pub enum InvalidRunSet {
     Malformed(String),
     /// Written by a newer release.
     #[error("run set has version {found}, but this release supports up to {RUN_SET_VERSION}; run a newer release")]
-    Newer {
-        found: u8,
-    },
+    Newer { found: u8 },
 }
 
 impl RunSet {
@@ -154,8 +152,7 @@ impl RunSet {
     /// A version byte, then CBOR with numbered fields.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![RUN_SET_VERSION];
-        minicbor::encode(self, &mut bytes)
-            .expect("encoding to a Vec cannot fail");
+        minicbor::encode(self, &mut bytes).expect("encoding to a Vec cannot fail");
         assert!(bytes.len() <= RUN_SET_BYTES_MAX, "an encoded set of {} bytes", bytes.len());
         bytes
     }

@@ -69,9 +69,7 @@ pub enum ChangeError {
     Drive(DriveFailure),
     /// Retry without this drive.
     #[error("drive {drive} contains a different operation log, or a divergent history of this one")]
-    Foreign {
-        drive: DriveId,
-    },
+    Foreign { drive: DriveId },
     /// A limit on the number of drives or failed epochs was reached. A restart resets the counts.
     #[error("too many operation log reconfigurations since startup ({0}); restart the node")]
     TooMany(&'static str),
@@ -80,9 +78,7 @@ pub enum ChangeError {
     NotCopied,
     /// The operation can be retried.
     #[error("timed out writing epoch {epoch} to a quorum of drives")]
-    NotSynced {
-        epoch: EpochId,
-    },
+    NotSynced { epoch: EpochId },
 }
 
 struct Plan {
@@ -191,9 +187,7 @@ fn check(shared: &Shared, quorum: &Quorum, joining: DriveSet) -> Result<(), Chan
     running(shared)?;
     let pipeline = shared.pipeline();
     let base = &pipeline.epoch.quorum;
-    for (what, quorum, joining) in
-        [("current drive set", base, DriveSet::EMPTY), ("new drive set", quorum, joining)]
-    {
+    for (what, quorum, joining) in [("current drive set", base, DriveSet::EMPTY), ("new drive set", quorum, joining)] {
         if !pipeline.can_hold(quorum, joining) {
             let healthy = pipeline.members_of(quorum, joining).len();
             return Err(ChangeError::TooFewDrives { what, healthy, copies: quorum.copies_len() });

@@ -109,10 +109,10 @@ pub struct EpochRecord {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EpochDecodeError {
     /// The record was written by a newer release.
-    #[error("the operation log's epoch record has format version {found}, but this release supports up to {EPOCH_VERSION}")]
-    Newer {
-        found: u8,
-    },
+    #[error(
+        "the operation log's epoch record has format version {found}, but this release supports up to {EPOCH_VERSION}"
+    )]
+    Newer { found: u8 },
     /// The record is corrupt. Another drive may have an intact copy.
     #[error("malformed epoch record: {0}")]
     Malformed(String),

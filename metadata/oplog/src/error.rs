@@ -60,41 +60,24 @@ pub enum OpLogError {
         "the operation log cannot start because disks are full; free some MiB on them and start again{}",
         Failures(failed)
     )]
-    Full {
-        failed: Vec<DriveFailure>,
-    },
+    Full { failed: Vec<DriveFailure> },
     /// The directory was written by a newer release or is not an operation log. It was not modified. Run the newer
     /// release, or move the directory away.
     #[error("cannot open the operation log on drive {drive}: {source}")]
-    Unusable {
-        drive: DriveId,
-        source: Arc<JournalError>,
-    },
+    Unusable { drive: DriveId, source: Arc<JournalError> },
     /// An epoch record was written by a newer release.
     #[error("drive {drive}: {source}")]
-    NewerEpoch {
-        drive: DriveId,
-        source: EpochDecodeError,
-    },
+    NewerEpoch { drive: DriveId, source: EpochDecodeError },
     /// A group was written by a newer release.
     #[error("drive {drive}: {source}")]
-    NewerGroup {
-        drive: DriveId,
-        source: GroupDecodeError,
-    },
+    NewerGroup { drive: DriveId, source: GroupDecodeError },
     /// Too many drives failed during startup. Retry when they are healthy.
     #[error("epoch {epoch} of the operation log could not be written to enough drives{}", Failures(failed))]
-    NotStarted {
-        epoch: EpochId,
-        failed: Vec<DriveFailure>,
-    },
+    NotStarted { epoch: EpochId, failed: Vec<DriveFailure> },
     /// The write quorum was lost. Appends in flight have an unknown outcome. Reopen the log when the drives are
     /// healthy.
     #[error("cannot write metadata, the operation log has stopped: {too_few}{}", Failures(failed))]
-    Stopped {
-        too_few: TooFewDrives,
-        failed: Vec<DriveFailure>,
-    },
+    Stopped { too_few: TooFewDrives, failed: Vec<DriveFailure> },
     /// The log was opened without a write quorum.
     #[error("the operation log is read-only: too few of its drives are available for a write quorum")]
     ReadOnly,
@@ -112,9 +95,7 @@ pub enum OpLogError {
     NotConsecutive(#[from] NotConsecutive),
     /// The entry was purged, truncated or never appended.
     #[error("entry {index} is not in the operation log")]
-    NotThere {
-        index: u64,
-    },
+    NotThere { index: u64 },
     /// The caller must fetch the entries from a peer or stop.
     #[error("operation log group {name} could not be read from any drive: {detail}")]
     Unreadable {
@@ -124,8 +105,5 @@ pub enum OpLogError {
     },
     /// The groups are intact but their entries are not consecutive. A crash cannot cause this.
     #[error("operation log group {name} is inconsistent with the preceding groups: {source}")]
-    Inconsistent {
-        name: GroupName,
-        source: NotConsecutive,
-    },
+    Inconsistent { name: GroupName, source: NotConsecutive },
 }

@@ -180,9 +180,7 @@ pub struct GroupHead {
 pub enum GroupDecodeError {
     /// The group was written by a newer release.
     #[error("an operation log group has format version {found}, but this release supports up to {GROUP_VERSION}")]
-    Newer {
-        found: u8,
-    },
+    Newer { found: u8 },
     /// The group is corrupt. Another drive may have an intact copy.
     #[error("malformed group head: {0}")]
     Malformed(String),

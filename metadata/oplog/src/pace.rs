@@ -161,7 +161,11 @@ mod tests {
         let mut pace = sent_to_three();
         assert_eq!(pace.due(at(900), PATIENCE, GroupNumber(0)).late, []);
         pace.answered(0, GroupNumber(1), true, at(900));
-        assert_eq!(pace.due(at(1300), PATIENCE, GroupNumber(0)).late, [], "the delay grows with the time of the first sync");
+        assert_eq!(
+            pace.due(at(1300), PATIENCE, GroupNumber(0)).late,
+            [],
+            "the delay grows with the time of the first sync"
+        );
         assert_eq!(pace.due(at(2700), PATIENCE, GroupNumber(0)).late, [GroupNumber(1)]);
     }
 

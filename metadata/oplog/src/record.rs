@@ -22,21 +22,13 @@ pub enum LogRecord {
         entries: Vec<Bytes>,
     },
     /// Removes the entries from `from_index` on.
-    Truncate {
-        from_index: u64,
-    },
+    Truncate { from_index: u64 },
     /// The Raft vote. Supersedes the previous one.
-    Vote {
-        payload: Bytes,
-    },
+    Vote { payload: Bytes },
     /// The commit position. Supersedes the previous one.
-    Committed {
-        payload: Bytes,
-    },
+    Committed { payload: Bytes },
     /// The complete set of runs that make up the state at some index. Supersedes the previous checkpoint.
-    Mark {
-        payload: Bytes,
-    },
+    Mark { payload: Bytes },
     /// Removes the entries up to and including `up_to_index`. Supersedes the previous purge.
     Purge {
         up_to_index: u64,

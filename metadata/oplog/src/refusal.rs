@@ -12,21 +12,17 @@ pub enum Refusal {
     NoDrives,
     /// The caller should pass only the drive set and a few spare drives.
     #[error("{found} drives were given to the operation log, but at most {max} are supported")]
-    TooManyDrives {
-        found: usize,
-        max: usize,
-    },
+    TooManyDrives { found: usize, max: usize },
     /// A bug in the caller, or a drive was cloned.
     #[error("drive {drive} was found twice: one directory is a copy of the other; remove one from the configuration")]
-    SameDriveTwice {
-        drive: DriveId,
-    },
+    SameDriveTwice { drive: DriveId },
     /// The log must not be recreated.
-    #[error("the operation log was initialized, but none of the available drives contains it: {}; reattach the \
-     drives that do", DriveList(drives))]
-    LogLost {
-        drives: Vec<DriveId>,
-    },
+    #[error(
+        "the operation log was initialized, but none of the available drives contains it: {}; reattach the \
+     drives that do",
+        DriveList(drives)
+    )]
+    LogLost { drives: Vec<DriveId> },
     /// Acknowledged groups may exist only on the missing drives.
     #[error(
         "epoch {epoch} of the operation log needs more of its drives: missing are {}, and at most \
@@ -41,19 +37,18 @@ pub enum Refusal {
     },
     /// Initialization needs the drives that it was given, because logs initialized on disjoint drives could not detect
     /// each other.
-    #[error("cannot initialize the operation log: drives {} have failed, and at most {missing_max} may; repair or \
-     replace them", DriveList(missing))]
-    NotFormed {
-        missing: Vec<DriveId>,
-        missing_max: usize,
-    },
+    #[error(
+        "cannot initialize the operation log: drives {} have failed, and at most {missing_max} may; repair or \
+     replace them",
+        DriveList(missing)
+    )]
+    NotFormed { missing: Vec<DriveId>, missing_max: usize },
     /// An operator must remove the log directories that contain only incomplete attempts.
-    #[error("{found} startups of the operation log were interrupted on different drive sets, but at most {max} can \
-     be recovered")]
-    TooManyAttempts {
-        found: usize,
-        max: usize,
-    },
+    #[error(
+        "{found} startups of the operation log were interrupted on different drive sets, but at most {max} can \
+     be recovered"
+    )]
+    TooManyAttempts { found: usize, max: usize },
     /// The log has diverged.
     #[error("the operation log has {} divergent histories, and an operator must choose which to keep: {}", epochs.len(), Histories(epochs))]
     TwoHistories {
@@ -61,17 +56,14 @@ pub enum Refusal {
         epochs: Vec<(EpochId, Vec<DriveId>)>,
     },
     /// If these drives are stale, an operator must remove their log directories.
-    #[error("drives {} contain operation log groups of epoch {epoch}, but no record of that epoch exists", DriveList(drives))]
-    UnknownEpoch {
-        epoch: EpochId,
-        drives: Vec<DriveId>,
-    },
+    #[error(
+        "drives {} contain operation log groups of epoch {epoch}, but no record of that epoch exists",
+        DriveList(drives)
+    )]
+    UnknownEpoch { epoch: EpochId, drives: Vec<DriveId> },
     /// Two drives store different content under the same name. A crash cannot cause this; one of the drives is faulty.
     #[error("{what} differs between drives: {}", DriveList(drives))]
-    Conflict {
-        what: String,
-        drives: Vec<DriveId>,
-    },
+    Conflict { what: String, drives: Vec<DriveId> },
     /// An acknowledged group has no intact copy on the available drives.
     #[error(
         "group {number} of the operation log is missing, although all groups up to {durable} were \

@@ -141,7 +141,9 @@ async fn end(node: &Node, session: &Arc<Session>) {
     let end = Operation::EndSession { id: session.id(), last_renewal: None };
     match node.proposer.in_session(session, &[end]).await {
         Ok(_) => {}
-        Err(error) => tracing::info!(%error, session = %session.id(), "cannot end the metadata session; it will expire"),
+        Err(error) => {
+            tracing::info!(%error, session = %session.id(), "cannot end the metadata session; it will expire")
+        }
     }
 }
 

@@ -92,11 +92,7 @@ pub struct UploadsPage {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "nearly all entries are the large variant, so boxing would cost more")]
 pub enum UploadsEntry {
-    Upload {
-        key: ObjectKey,
-        upload: UploadId,
-        row: UploadRow,
-    },
+    Upload { key: ObjectKey, upload: UploadId, row: UploadRow },
     CommonPrefix(String),
 }
 

@@ -160,7 +160,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let kept = KeptVote::from(vote);
         let (done, acknowledged) = oneshot::channel();
         self.queue(vec![LogRecord::Vote { payload: kept.to_bytes() }], move |result| drop(done.send(result))).await?;
-        acknowledged.await.map_err(|_| io::Error::other("the operation log closed before acknowledging the vote"))??;
+        acknowledged
+            .await
+            .map_err(|_| io::Error::other("the operation log closed before acknowledging the vote"))??;
         *self.reader.vote.lock().unwrap_or_else(PoisonError::into_inner) = Some(kept);
         Ok(())
     }

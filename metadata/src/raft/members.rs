@@ -121,7 +121,9 @@ impl Raft {
         let change = match change {
             MemberChange::Learn { member, .. } if known(member).is_some() => return Ok(()),
             MemberChange::Learn { .. } if members.len() >= MEMBERS_MAX => {
-                return Err(ChangeRefused::Refused(format!("the group already has the maximum of {MEMBERS_MAX} members")));
+                return Err(ChangeRefused::Refused(format!(
+                    "the group already has the maximum of {MEMBERS_MAX} members"
+                )));
             }
             MemberChange::Learn { member, node } => ChangeMembers::AddNodes(BTreeMap::from([(member, Voter { node })])),
             MemberChange::Seat { member } => {
@@ -156,7 +158,9 @@ impl Raft {
         match self.raft.change_membership(change, retain).await {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => Err(match error {
-                ChangeMembershipError::InProgress(_) => ChangeRefused::Refused("another membership change is in progress".into()),
+                ChangeMembershipError::InProgress(_) => {
+                    ChangeRefused::Refused("another membership change is in progress".into())
+                }
                 other => ChangeRefused::Refused(other.to_string()),
             }),
             Err(RaftError::APIError(ClientWriteError::PreconditionFailed(error))) => {

@@ -148,9 +148,10 @@ impl RaftNetworkV2<TypeConfig> for WayToMember {
                     }
                     OfferReply::Failed(reason) => {
                         let target = self.target;
-                        return Err(
-                            Unreachable::from_string(format!("snapshot transfer to member {target} failed: {reason}")).into()
-                        );
+                        return Err(Unreachable::from_string(format!(
+                            "snapshot transfer to member {target} failed: {reason}"
+                        ))
+                        .into());
                     }
                 }
             }

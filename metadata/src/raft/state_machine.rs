@@ -72,11 +72,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         // At startup the rows are already at the local checkpoint, so this snapshot is from a leader and its runs have
         // been fetched.
         let mark = Mark::from_bytes(&snapshot.0).map_err(io::Error::other)?;
-        assert_eq!(
-            mark.applied.last.map(LogId::from),
-            meta.last_log_id,
-            "the checkpoint must be at the offered index"
-        );
+        assert_eq!(mark.applied.last.map(LogId::from), meta.last_log_id, "the checkpoint must be at the offered index");
         self.installer.install(mark).await.map_err(|failure| {
             self.failure.fail(failure.clone());
             io::Error::other(failure)

@@ -53,7 +53,11 @@ impl RunStore {
         checkpoints: Vec<Checkpoint>,
     ) -> Result<(), KeepError> {
         let set = self.rows.run_set();
-        assert_eq!(state.last.map(|last| last.index), Some(set.index().0), "checkpoint and run set must be at the same index");
+        assert_eq!(
+            state.last.map(|last| last.index),
+            Some(set.index().0),
+            "checkpoint and run set must be at the same index"
+        );
         let mark = Mark { run_set: set.encode().into(), applied: state.clone(), checkpoints };
         let record = LogRecord::Mark { payload: mark.to_bytes() };
         if let Err(error) = async { self.log.append(vec![record])?.await }.await {
@@ -75,7 +79,9 @@ impl RunStore {
     /// Deletes the files that neither the latest checkpoint nor the current set names.
     pub(super) async fn remove_unused(&self) -> Result<(), KeepError> {
         let _turn = self.take_turn().await?;
-        let decode = |mark: Arc<Mark>| RunSet::decode(&mark.run_set).expect("the latest checkpoint's run set was decoded before");
+        let decode = |mark: Arc<Mark>| {
+            RunSet::decode(&mark.run_set).expect("the latest checkpoint's run set was decoded before")
+        };
         self.retire(self.newest.get().map_or_else(RunSet::empty, decode)).await;
         Ok(())
     }

@@ -28,7 +28,10 @@ impl Numbers {
 
     /// Completes a number and returns how many slots that frees.
     fn end(&mut self, number: u64) -> usize {
-        assert!(number >= self.lowest && number < self.next && self.answered.insert(number), "a request must complete exactly once");
+        assert!(
+            number >= self.lowest && number < self.next && self.answered.insert(number),
+            "a request must complete exactly once"
+        );
         let before = self.lowest;
         while self.answered.remove(&self.lowest) {
             self.lowest += 1;

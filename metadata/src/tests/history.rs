@@ -66,7 +66,8 @@ pub(super) fn is_linearizable(events: &[Event]) -> bool {
         }
         let left = || events.iter().enumerate().filter(|(n, _)| !is_set(&done, *n));
         // An event called after the earliest remaining response cannot come next.
-        let first_answer = left().filter_map(|(_, event)| Some(event.answered?.0)).min().expect("a completed event remains");
+        let first_answer =
+            left().filter_map(|(_, event)| Some(event.answered?.0)).min().expect("a completed event remains");
         let next = left().filter(|(_, event)| event.called <= first_answer);
         let mut steps: Vec<_> = next.filter_map(|(n, event)| Some((n, event, event.step(value)?))).collect();
         // The stack pops the last one first: completed events, earliest response first.

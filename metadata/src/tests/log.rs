@@ -91,7 +91,9 @@ fn reading_purged_entries_reports_first_index() {
             client.propose(vec![write("k", value), write("l", value)]).await.unwrap();
         }
         until(71, &node, "a purge", |status| status.purged_index.0 > 0).await;
-        let Err(LogReadError::Gone { first }) = node.read_log(LogIndex(0)).await else { panic!("the entry was not purged") };
+        let Err(LogReadError::Gone { first }) = node.read_log(LogIndex(0)).await else {
+            panic!("the entry was not purged")
+        };
         assert!(first.0 > 1);
         let entries = read_all(&node, first).await;
         assert_eq!(writers(&entries).last(), Some(&(299, None)));

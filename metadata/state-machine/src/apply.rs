@@ -63,12 +63,11 @@ pub struct Applied {
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
     /// The entry requires a newer release.
-    #[error("log entry {index} requires state machine version {found}, but this release supports up to \
-     {FUNCTION_VERSION}: upgrade this node")]
-    NewerFunction {
-        index: LogIndex,
-        found: u8,
-    },
+    #[error(
+        "log entry {index} requires state machine version {found}, but this release supports up to \
+     {FUNCTION_VERSION}: upgrade this node"
+    )]
+    NewerFunction { index: LogIndex, found: u8 },
     /// Rows could not be read. They must be restored from another copy of the runs or from another node.
     #[error("cannot apply log entry {index}")]
     Rows {

@@ -104,11 +104,11 @@ pub enum InvalidBatch {
     #[error("malformed entry: {0}")]
     Malformed(String),
     /// The entry requires a newer release.
-    #[error("entry requires state machine version {found}, but this release supports up to {FUNCTION_VERSION}: \
-     upgrade this node")]
-    NewerFunction {
-        found: u8,
-    },
+    #[error(
+        "entry requires state machine version {found}, but this release supports up to {FUNCTION_VERSION}: \
+     upgrade this node"
+    )]
+    NewerFunction { found: u8 },
 }
 
 impl Batch {

@@ -60,7 +60,9 @@ impl Loop {
                     }
                     Err(RepairError::Halted) => {}
                     Err(RepairError::NoDrive(_)) => {
-                        let why = "no other eligible drive has free space for these stripes; add one with `cairn drive add`".to_owned();
+                        let why =
+                            "no other eligible drive has free space for these stripes; add one with `cairn drive add`"
+                                .to_owned();
                         parts.meter.jobs().waits(job, why);
                     }
                     Err(error) => {

@@ -93,11 +93,7 @@ fn unresponsive_drives_cause_no_reshape() {
     assert_eq!(suspected.judge(&stripe("4+2"), &[], 2), Judgement::Keep);
     assert_eq!(suspected.judge(&stripe("4+2"), &[], 3), Judgement::Keep);
     assert_eq!(suspected.judge(&stripe("2+2"), &[], 0), Judgement::Keep, "written while they were unreachable");
-    assert_eq!(
-        suspected.judge(&stripe("4+2"), &[0, 1, 2], 0),
-        Judgement::Keep,
-        "too few chunks remain to decode"
-    );
+    assert_eq!(suspected.judge(&stripe("4+2"), &[0, 1, 2], 0), Judgement::Keep, "too few chunks remain to decode");
     assert_eq!(
         suspected.judge(&stripe("4+2"), &[4], 1),
         Judgement::NeedsDrive { rebuild: false },

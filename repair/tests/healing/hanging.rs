@@ -87,7 +87,9 @@ fn hanging_drive_does_not_block_passes() {
         assert_eq!(world.state(3), Lost);
         world.drives.drive(DriveId(3)).set_fault(None);
         world.drives.drives.insert(sound);
-        world.until(&daemon, "full redundancy", |world, found| found.stripes_exposed == 0 && world.state(3) == Active).await;
+        world
+            .until(&daemon, "full redundancy", |world, found| found.stripes_exposed == 0 && world.state(3) == Active)
+            .await;
         world.read_all().await;
         daemon.daemon.stop().await;
     });
@@ -112,7 +114,9 @@ fn failed_disk_on_live_node_is_rebuilt_and_later_reactivated() {
         assert_eq!(world.state(dead.0), Lost, "a live node alone does not reactivate the drive");
         world.drives.drives.insert(sound);
         world
-            .until(&daemon, "the drive is active again", |world, found| found.stripes_exposed == 0 && world.state(dead.0) == Active)
+            .until(&daemon, "the drive is active again", |world, found| {
+                found.stripes_exposed == 0 && world.state(dead.0) == Active
+            })
             .await;
         world.read_all().await;
         daemon.daemon.stop().await;

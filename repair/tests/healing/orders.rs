@@ -25,7 +25,9 @@ fn pause_survives_leader_change_until_resumed() {
         let first = world.daemon().await;
         world.fault(&[2], Some(DriveFault::Unavailable));
         world.declare(&[2], Active, Lost).await;
-        let exposed = world.until(&first, "degraded stripes are counted while paused", |_, found| found.stripes_exposed > 0).await;
+        let exposed = world
+            .until(&first, "degraded stripes are counted while paused", |_, found| found.stripes_exposed > 0)
+            .await;
         first.daemon.stop().await;
 
         let next = world.daemon().await;

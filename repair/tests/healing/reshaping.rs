@@ -94,7 +94,11 @@ fn suspect_nodes_are_reported_but_cause_no_moves() {
         let found = world.until(&daemon, "two drives are unresponsive", |_, found| found.drives_unlisted == 2).await;
         assert_eq!(found.positions_unreachable, 2 * found.stripes);
         assert_eq!((found.positions_missing, found.stripes_exposed, found.stripes_lost), (0, found.stripes, 0));
-        assert_eq!(found.stripes_by_margin, BTreeMap::from([(0, found.stripes)]), "unreachable positions do not count toward redundancy");
+        assert_eq!(
+            found.stripes_by_margin,
+            BTreeMap::from([(0, found.stripes)]),
+            "unreachable positions do not count toward redundancy"
+        );
         // Writes continue in a narrower geometry.
         world.put(Packing::Packed, &[("meanwhile", 200_000)]).await;
         tokio::time::sleep(Duration::from_secs(900)).await;

@@ -135,7 +135,10 @@ fn each_pass_reports_damage_at_configured_rate() {
         let first = until(&drive, |progress| progress.finished).await;
         assert_eq!((first.pass, first.chunks, first.damaged), (1, 20, 1));
         let took = cairn_core::Clock::elapsed(&*clock).0;
-        assert!(took >= Duration::from_secs(19) && took < Duration::from_secs(22), "expected one chunk per second: {took:?}");
+        assert!(
+            took >= Duration::from_secs(19) && took < Duration::from_secs(22),
+            "expected one chunk per second: {took:?}"
+        );
 
         // An unreadable sector also counts as damage.
         let segment = path().join("chunks/0000000001.segment");

@@ -212,12 +212,14 @@ impl ObjectStore {
         requested: &Conditions,
         (bucket, key, version): (BucketId, &ObjectKey, VersionChoice),
     ) -> ObjectError {
-        let current = async { Ok::<_, ObjectError>(query::version(&self.stripes.client.read().await?, bucket, key, version)?) };
+        let current =
+            async { Ok::<_, ObjectError>(query::version(&self.stripes.client.read().await?, bucket, key, version)?) };
         let row = match current.await {
             Ok(row) => row,
             Err(error) => return error,
         };
-        let encrypted = row.as_ref().and_then(ObjectRow::object).filter(|(attributes, _)| attributes.encryption.is_some());
+        let encrypted =
+            row.as_ref().and_then(ObjectRow::object).filter(|(attributes, _)| attributes.encryption.is_some());
         let still_holds = encrypted.is_some_and(|(attributes, _)| {
             let etag = self.data_keys.visible_etag(attributes);
             let matches = |condition: &EtagCondition| match condition {

@@ -15,9 +15,7 @@ pub enum BodyKind {
     /// No body. If one is sent, it is not read.
     None,
     /// A short XML document, whose digests are verified as it is read.
-    Xml {
-        bytes_max: u64,
-    },
+    Xml { bytes_max: u64 },
     /// Streamed object data.
     Object,
     /// Streamed data of one part. The object's attributes were set when the upload was created.

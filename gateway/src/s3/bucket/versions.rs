@@ -91,7 +91,8 @@ impl Marker<'_> {
             // been deleted, its position is unknown. Restart at the newest version, which may repeat entries but skips
             // none.
             _ => {
-                let named = ObjectKey::new(key).map_err(|_| s3_error!(InvalidArgument, "The key marker is not a valid object key."))?;
+                let named = ObjectKey::new(key)
+                    .map_err(|_| s3_error!(InvalidArgument, "The key marker is not a valid object key."))?;
                 let null = query::version(view, bucket, &named, VersionChoice::Null)?;
                 null.map_or(NEWER_THAN_ANY, |row| row.version)
             }

@@ -187,7 +187,7 @@ async fn authorize_each(
         bytes += weight;
         let named = object.version_id.clone();
         let requested = conditions.clone();
-    let conditions = context.objects.stored_conditions(conditions, (bucket, &key, version), false).await?;
+        let conditions = context.objects.stored_conditions(conditions, (bucket, &key, version), false).await?;
         batch.push((object, Deletion { bucket, key, named, version, requested, conditions, bypass }, guard));
     }
     batches.push(batch);

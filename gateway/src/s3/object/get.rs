@@ -163,7 +163,10 @@ pub async fn head(
 }
 
 /// Collects the `response-*` overrides: those parsed by s3s, and the non-ASCII ones that bypassed it.
-fn response_overrides(parameters: [(HeaderName, Option<String>); 6], texts: Option<&NonAsciiHeaders>) -> S3Result<HeaderMap> {
+fn response_overrides(
+    parameters: [(HeaderName, Option<String>); 6],
+    texts: Option<&NonAsciiHeaders>,
+) -> S3Result<HeaderMap> {
     let parameters = parameters.into_iter().filter_map(|(name, text)| Some((name, text?)));
     let mut overrides = HeaderMap::new();
     for (name, text) in texts.into_iter().flat_map(NonAsciiHeaders::iter).chain(parameters) {

@@ -105,7 +105,11 @@ fn parts(
 ) -> Result<Option<GetObjectAttributesParts>, GatewayError> {
     let (marker, max) = (marker.unwrap_or(0), max.unwrap_or(PARTS_MAX).min(PARTS_MAX));
     let (Ok(after), Ok(limit)) = (u16::try_from(marker), usize::try_from(max)) else {
-        return Err(s3_error!(InvalidArgument, "The part number marker and the maximum number of parts must not be negative.").into());
+        return Err(s3_error!(
+            InvalidArgument,
+            "The part number marker and the maximum number of parts must not be negative."
+        )
+        .into());
     };
     let Some(ObjectParts { count, parts, more }) = query::parts(&found.view, &found.content, after, limit)? else {
         return Ok(None);

@@ -183,7 +183,11 @@ pub fn for_put(if_match: Option<&S3Condition>, if_none_match: Option<&S3Conditio
 }
 
 /// The conditions of a DELETE.
-pub fn for_delete(if_match: Option<&S3Condition>, size: Option<i64>, modified: Option<&Timestamp>) -> S3Result<Conditions> {
+pub fn for_delete(
+    if_match: Option<&S3Condition>,
+    size: Option<i64>,
+    modified: Option<&Timestamp>,
+) -> S3Result<Conditions> {
     let size = size.map(u64::try_from).transpose();
     let size = size.map_err(|_| s3_error!(InvalidArgument, "The size must not be negative."))?;
     let modified = modified.map(|time| WallTime(seconds_of(time) * 1000));

@@ -12,7 +12,6 @@ use http::{Extensions, HeaderMap};
 use s3s::dto::PutObjectInput;
 use s3s::{TrailingHeaders, header, s3_error};
 
-use cairn_objects::ObjectError;
 use crate::authz::authorized_write::AuthorizedWrite;
 use crate::context::Context;
 use crate::protocol::checksum_headers;
@@ -21,6 +20,7 @@ use crate::s3::object::attributes::ObjectHeaders;
 use crate::s3::object::request_body::{self, UnknownLength};
 use crate::s3::object::response_headers::ResponseHeaders;
 use crate::s3::object::{lock, preconditions, storage_class};
+use cairn_objects::ObjectError;
 
 /// Stores an object and returns the response headers. Moves the body and attributes out of `input`.
 pub async fn put(
@@ -64,7 +64,9 @@ pub async fn put(
         conditions,
     };
     let Stored { outcome, etag, checksum } = match context.objects.put(&mut authorized, upload, to, purpose).await {
-        Err(ObjectError::PreconditionFailed) => Err(Box::pin(context.objects.precondition_error(&requested, target)).await),
+        Err(ObjectError::PreconditionFailed) => {
+            Err(Box::pin(context.objects.precondition_error(&requested, target)).await)
+        }
         stored => stored,
     }?;
     let (version, null) = version_of(outcome)?;

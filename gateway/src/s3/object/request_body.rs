@@ -26,7 +26,8 @@ pub fn with_declared_length(
     extensions: &Extensions,
 ) -> Result<UploadBody, GatewayError> {
     let declared = declared.ok_or_else(|| s3_error!(MissingContentLength))?;
-    let length = u64::try_from(declared).map_err(|_| s3_error!(InvalidArgument, "The content length must not be negative."))?;
+    let length =
+        u64::try_from(declared).map_err(|_| s3_error!(InvalidArgument, "The content length must not be negative."))?;
     // Takes precedence over errors in the checksum headers.
     if length > PUT_BYTES_MAX {
         return Err(BodyError::TooLarge.into());

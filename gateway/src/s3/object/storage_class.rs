@@ -94,7 +94,7 @@ pub fn header_value<S: RowSource + ?Sized>(
 
 #[cfg(test)]
 mod tests {
-    use cairn_core::{Geometry};
+    use cairn_core::Geometry;
     use cairn_state_machine::MapRows;
     use cairn_state_machine::rows::config::BucketProfile;
 
@@ -115,7 +115,11 @@ mod tests {
         rows.0.insert(BucketConfigRow::key(&(bucket, ConfigKind::Profile)), row.encode());
         assert_eq!(profile(&rows, bucket, None).unwrap(), cold, "the bucket's default");
         assert_eq!(profile(&rows, bucket, Some(&class("STANDARD"))).unwrap(), ProfileId::STANDARD);
-        assert_eq!(profile(&rows, bucket, Some(&class("STANDARD_IA"))).unwrap(), cold, "falls back to the bucket's default");
+        assert_eq!(
+            profile(&rows, bucket, Some(&class("STANDARD_IA"))).unwrap(),
+            cold,
+            "falls back to the bucket's default"
+        );
         assert_eq!(profile(&rows, BucketId(2), Some(&class("STANDARD_IA"))).unwrap(), ProfileId::STANDARD);
         let error = s3s::S3Error::from(profile(&rows, bucket, Some(&class("GLACIER"))).unwrap_err());
         assert_eq!(error.code().as_str(), "InvalidStorageClass");

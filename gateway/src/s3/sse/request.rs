@@ -47,7 +47,11 @@ pub fn validate_repeated(headers: &HeaderMap, kept: Option<&Encryption>) -> S3Re
     let said = EncryptionStatus::new(kept, None);
     let same = method.is_none_or(|method| said.method == Some(method))
         && key.is_none_or(|key| said.key.as_deref() == Some(key));
-    if same { Ok(()) } else { Err(s3_error!(InvalidArgument, "The encryption headers do not match those of the multipart upload.")) }
+    if same {
+        Ok(())
+    } else {
+        Err(s3_error!(InvalidArgument, "The encryption headers do not match those of the multipart upload."))
+    }
 }
 
 /// Parses and verifies the SSE-C key in the given headers, if there is one.

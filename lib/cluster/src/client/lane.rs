@@ -49,7 +49,10 @@ impl Lane {
                 }
                 Called::Unsent(again) if Instant::now() < deadline => call = again,
                 Called::Unsent(_) => {
-                    return Err(CallError::Unreachable(self.target, Arc::from("every connection closed before the request could be sent")));
+                    return Err(CallError::Unreachable(
+                        self.target,
+                        Arc::from("every connection closed before the request could be sent"),
+                    ));
                 }
             }
         }

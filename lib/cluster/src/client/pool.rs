@@ -176,7 +176,10 @@ impl Pool {
                 }
                 Called::Unsent(again) if Instant::now() < deadline => call = again,
                 Called::Unsent(_) => {
-                    return Err(CallError::Unreachable(target, Arc::from("every connection closed before the request could be sent")));
+                    return Err(CallError::Unreachable(
+                        target,
+                        Arc::from("every connection closed before the request could be sent"),
+                    ));
                 }
             }
         }

@@ -236,7 +236,11 @@ async fn open(mut stream: BoxStream, config: Arc<ServerConfig>, plain_too: bool)
         return Ok(Box::new(TlsAcceptor::from(config).accept(stream).await?));
     }
     // Close silently, as for any unauthenticated peer.
-    if plain_too { Ok(Box::new(stream)) } else { Err(io::Error::other("plaintext connection rejected: TLS is required")) }
+    if plain_too {
+        Ok(Box::new(stream))
+    } else {
+        Err(io::Error::other("plaintext connection rejected: TLS is required"))
+    }
 }
 
 /// A stream that completes its TLS handshake on first use.

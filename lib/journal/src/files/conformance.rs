@@ -187,7 +187,11 @@ fn holes(files: &dyn Files, dir: &Path) {
     // A preallocated, unwritten range may count as data after it was read.
     assert!(next(4 * block).is_none_or(|data| data >= 4 * block as u64));
     file.punch(block as u64 - 10, 20).unwrap();
-    assert_eq!(contents(&*file)[block - 11..block + 1], [7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0], "holes need not be aligned");
+    assert_eq!(
+        contents(&*file)[block - 11..block + 1],
+        [7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0],
+        "holes need not be aligned"
+    );
 }
 
 fn locks(files: &dyn Files, dir: &Path) {

@@ -76,16 +76,13 @@ impl Fitness {
             lacks.push("preallocation is not supported: writes may fail unexpectedly when the disk is nearly full");
         }
         if !self.punches {
-            lacks.push(
-                "hole punching is not supported: space is reclaimed only when a whole segment has been deleted",
-            );
+            lacks.push("hole punching is not supported: space is reclaimed only when a whole segment has been deleted");
         }
         if self.punches && !self.tells_holes {
             lacks.push("SEEK_DATA is not supported: startup is slower");
         }
         if !self.reads_device {
-            lacks
-                .push("direct I/O is not supported: recovery after a failed write relies on the page cache");
+            lacks.push("direct I/O is not supported: recovery after a failed write relies on the page cache");
         }
         lacks
     }

@@ -53,8 +53,7 @@ impl Calls {
         On: ?Sized + Send + Sync + 'static,
         T: Send + 'static,
     {
-        let hangs =
-            || io::Error::new(io::ErrorKind::TimedOut, format!("disk I/O timed out after {:?}", self.patience));
+        let hangs = || io::Error::new(io::ErrorKind::TimedOut, format!("disk I/O timed out after {:?}", self.patience));
         if self.late().contains_key(dir) {
             return Err(hangs());
         }
@@ -72,9 +71,7 @@ impl Calls {
                 self.late().entry(dir.to_owned()).or_default().push(thread);
                 Err(hangs())
             }
-            Err(RecvTimeoutError::Disconnected) => {
-                resume_unwind(thread.join().expect_err("the thread panicked"))
-            }
+            Err(RecvTimeoutError::Disconnected) => resume_unwind(thread.join().expect_err("the thread panicked")),
         }
     }
 

@@ -62,7 +62,11 @@ mod tests {
     fn only_small_records_share_blocks() {
         assert_eq!(begins(&[100, 64, 1000, 2000]), [0, 128, 192, 1216]);
         assert_eq!(begins(&[2048, 2048, 1]), [0, 2048, 4096], "a block that is full to its end");
-        assert_eq!(begins(&[2000, 2000, 64, 1]), [0, 2048, 4096, 4160], "a record that does not fit starts a new block");
+        assert_eq!(
+            begins(&[2000, 2000, 64, 1]),
+            [0, 2048, 4096, 4160],
+            "a record that does not fit starts a new block"
+        );
         assert_eq!(begins(&[100, 2049, 100, 100]), [0, 4096, 8192, 8320]);
         assert_eq!(begins(&[4096, 100, 9000, 100]), [0, 4096, 8192, 20_480]);
     }

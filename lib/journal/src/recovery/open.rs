@@ -277,8 +277,7 @@ impl Opening<'_> {
         }
         // A footer must not record deletes that may not be durable. An unsealed segment is scanned again at the next
         // start.
-        let not_redone =
-            |error: &io::Error| tracing::warn!(path = %path.display(), %error, "failed to repeat deletes during recovery; the segment stays unsealed until the next start");
+        let not_redone = |error: &io::Error| tracing::warn!(path = %path.display(), %error, "failed to repeat deletes during recovery; the segment stays unsealed until the next start");
         let in_doubt =
             verdict.unreadable || undone::redo(&*file, &key, &verdict.entries).inspect_err(not_redone).is_err();
         sync_kept(&*file, &path)?;

@@ -33,7 +33,8 @@ fn refused_as_newer(files: &FaultyFiles, newest: u8) {
         matches!(error, JournalError::Newer { found, known, .. } if found == newest + 1 && known == newest),
         "{error}"
     );
-    let said = format!("format version is {}, but this release supports up to {newest}; run a newer release", newest + 1);
+    let said =
+        format!("format version is {}, but this release supports up to {newest}; run a newer release", newest + 1);
     assert!(error.to_string().ends_with(&said), "{error}");
     assert_eq!(files.changes(), before, "nothing was changed");
 }

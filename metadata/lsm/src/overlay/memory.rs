@@ -102,7 +102,8 @@ impl Overlay for MemoryOverlay {
             let versions = versions.all().iter().rev();
             versions.map(move |(index, value)| (key, *index, value))
         });
-        let behind = all.skip_while(|(key, index, _)| after.is_some_and(|(_, last)| key[..] == *from && *index >= last));
+        let behind =
+            all.skip_while(|(key, index, _)| after.is_some_and(|(_, last)| key[..] == *from && *index >= last));
         out.extend(behind.take(limit).map(|(key, index, value)| Version {
             key: key.clone(),
             index,

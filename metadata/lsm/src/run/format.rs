@@ -68,10 +68,10 @@ pub enum RunRefusal {
     #[error("not a run file: {0}")]
     Foreign(&'static str),
     /// Written by a newer release. The file is not damaged.
-    #[error("run has format version {found}, but this release supports up to {RUN_FORMAT_VERSION}; run a newer release")]
-    Newer {
-        found: u16,
-    },
+    #[error(
+        "run has format version {found}, but this release supports up to {RUN_FORMAT_VERSION}; run a newer release"
+    )]
+    Newer { found: u16 },
     /// Corrupt or truncated. The copy must be replaced.
     #[error("run file is damaged: {0}")]
     Damaged(&'static str),

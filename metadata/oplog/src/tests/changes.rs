@@ -37,7 +37,8 @@ async fn any_two_drives_can_be_replaced_online() {
             fill(&log, 30..40).await;
             fleet.add();
             fleet.add();
-            let epoch = log.change_roster(change(&fleet, &[first, second])).await.unwrap().expect("the drive set changes");
+            let epoch =
+                log.change_roster(change(&fleet, &[first, second])).await.unwrap().expect("the drive set changes");
             assert_eq!((epoch.quorum.roster.len(), epoch.quorum.copies), (6, 3));
             assert!(roster(&log).iter().all(|id| ![first, second].contains(id)) && roster(&log).ends_with(&[7, 8]));
             let stats = log.stats();

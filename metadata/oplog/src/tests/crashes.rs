@@ -413,5 +413,8 @@ fn split_drive_set_has_at_most_one_writer() {
             }
         }
     }
-    assert!(count < 300 || (wrote > 50 && wrote < count - 20), "expected both outcomes: {wrote} of {count} splits had a writer");
+    assert!(
+        count < 300 || (wrote > 50 && wrote < count - 20),
+        "expected both outcomes: {wrote} of {count} splits had a writer"
+    );
 }

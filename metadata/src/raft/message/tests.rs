@@ -50,7 +50,10 @@ fn entries_are_sent_in_stored_encoding() {
     for (sent, read) in entries().into_iter().zip(read.entries) {
         let kept = frame(read).1;
         assert_eq!(frame(sent).1, kept);
-        assert!(body.as_ptr_range().contains(&kept.as_ptr()) || kept.len() != ENTRY_HEAD_BYTES + 3, "the entry was copied");
+        assert!(
+            body.as_ptr_range().contains(&kept.as_ptr()) || kept.len() != ENTRY_HEAD_BYTES + 3,
+            "the entry was copied"
+        );
     }
     let empty = AppendEntriesRequest { entries: vec![], prev_log_id: None, ..request() };
     assert!(read_append(&append_body(9, empty)).unwrap().1.entries.is_empty());

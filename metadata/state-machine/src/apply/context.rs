@@ -61,7 +61,8 @@ impl<'a> Context<'a> {
     }
 
     fn ordinal(&self) -> u16 {
-        u16::try_from(self.first_ordinal + self.position).expect("proposals beyond the entry limit are rejected earlier")
+        u16::try_from(self.first_ordinal + self.position)
+            .expect("proposals beyond the entry limit are rejected earlier")
     }
 
     /// The id of a version created by this operation.

@@ -62,7 +62,9 @@ fn put<S: RowSource + ?Sized>(
         }
     }
     if !lowers && from.is_some_and(|from| geometry.m() < from.m()) {
-        return Err(malformed("the new geometry tolerates fewer failures than the current one, and this was not confirmed"));
+        return Err(malformed(
+            "the new geometry tolerates fewer failures than the current one, and this was not confirmed",
+        ));
     }
     rows.put(&id, ProfileRow { class: class.to_owned(), geometry })?;
     Ok(Outcome::Done)
@@ -138,7 +140,9 @@ pub(crate) fn judge_bucket<S: RowSource + ?Sized>(
         return Ok(());
     }
     if rows.must::<BucketRow>(&bucket)?.lock.is_some() {
-        return Err(malformed("a bucket with Object Lock cannot use a profile that tolerates fewer failures than STANDARD"));
+        return Err(malformed(
+            "a bucket with Object Lock cannot use a profile that tolerates fewer failures than STANDARD",
+        ));
     }
     if !config.lowers {
         return Err(malformed("the profile tolerates fewer failures than STANDARD, and this was not confirmed"));

@@ -199,7 +199,10 @@ fn every_checker_can_fail() {
                 put(rows, &extent, ExtentRow { references: 2, ..row });
             }),
         ),
-        ("stripe_live_counts_balance", Box::new(move |rows| put(rows, &stripe, StripeLiveRow { extents: 1, bytes: 11 }))),
+        (
+            "stripe_live_counts_balance",
+            Box::new(move |rows| put(rows, &stripe, StripeLiveRow { extents: 1, bytes: 11 })),
+        ),
         (
             "bucket_ledgers_balance",
             Box::new(|rows| put(rows, &BUCKET, BucketLedgerRow { objects: 1, versions: 1, bytes: 11 })),

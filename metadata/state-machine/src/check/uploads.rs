@@ -36,8 +36,7 @@ pub(super) fn parts_have_an_upload(rows: &Loaded, found: &mut Vec<String>) {
             found.push(format!("upload {upload} is open and retiring"));
         }
         if rows.parts.range((*upload, 0)..(*upload, retirement.next_part)).next().is_some() {
-            found
-                .push(format!("upload {upload} has parts below its retirement position {}", retirement.next_part));
+            found.push(format!("upload {upload} has parts below its retirement position {}", retirement.next_part));
         }
     }
 }

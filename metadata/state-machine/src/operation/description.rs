@@ -41,9 +41,10 @@ impl Operation {
             Self::RegisterSession { id, kind, node } => {
                 plain("RegisterSession", format!("session={id} kind={kind:?} node={node}"))
             }
-            Self::RenewSession { id, commits_from, reads_from } => {
-                plain("RenewSession", format!("session={id} write_watermark={commits_from} read_watermark={reads_from}"))
-            }
+            Self::RenewSession { id, commits_from, reads_from } => plain(
+                "RenewSession",
+                format!("session={id} write_watermark={commits_from} read_watermark={reads_from}"),
+            ),
             Self::EndSession { id, last_renewal } => plain(
                 "EndSession",
                 match last_renewal {

@@ -108,7 +108,11 @@ fn read_errors_on_many_chunks_make_drive_read_only() {
         for failed in 1..=3 * faults_max {
             fails(0).await;
             let health = drive.health();
-            assert_eq!((health.writable, health.errors), (Ok(()), failed), "repeated errors on one chunk count as one fault");
+            assert_eq!(
+                (health.writable, health.errors),
+                (Ok(()), failed),
+                "repeated errors on one chunk count as one fault"
+            );
         }
         for counter in 1..faults_max {
             assert_eq!(drive.health().writable, Ok(()));

@@ -200,7 +200,10 @@ impl World {
             let (length, fate) = *self.chunks.get(name).unwrap_or_else(|| panic!("{name} was never put"));
             assert!(fate != Fate::Settled || self.lied, "{name} reappeared after a durable delete");
             if fate == Fate::Deleted {
-                assert!(self.power_cut || self.flips > 0 || self.lied, "{name} was deleted but reappeared without a power failure");
+                assert!(
+                    self.power_cut || self.flips > 0 || self.lied,
+                    "{name} was deleted but reappeared without a power failure"
+                );
             }
             match self.read(drive, name.to_owned(), length).await {
                 Err(_) if self.powerless() => return,

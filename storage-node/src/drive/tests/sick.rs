@@ -81,7 +81,8 @@ fn hung_drive_queues_are_bounded_and_other_drives_are_unaffected() {
             }
             join_all((0..20).map(|counter| well.delete(name(counter, 0)))).await
         };
-        let deleted = tokio::time::timeout(Duration::from_secs(60), work).await.expect("the healthy drive is not blocked");
+        let deleted =
+            tokio::time::timeout(Duration::from_secs(60), work).await.expect("the healthy drive is not blocked");
         assert!(deleted.into_iter().all(|answer| answer.unwrap()));
 
         // Of 100 puts and 100 reads, none has completed. Both queues fill and the rest are rejected.
@@ -149,7 +150,11 @@ fn latencies_are_recorded_per_operation() {
         }
         assert!(drive.get(name(99, 0), 0..1).await.is_err());
         let found = drive.latencies();
-        assert_eq!((found.put.count, found.get.count, found.delete.count), (50, 50, 0), "failed operations are not recorded");
+        assert_eq!(
+            (found.put.count, found.get.count, found.delete.count),
+            (50, 50, 0),
+            "failed operations are not recorded"
+        );
         assert!(found.put.p50 >= Duration::from_millis(10) && found.put.p50 < Duration::from_millis(12), "{found:?}");
         assert!(found.get.p99 >= Duration::from_millis(2) && found.get.p99 < Duration::from_millis(3), "{found:?}");
         assert_eq!(found, drive.stats().latencies);

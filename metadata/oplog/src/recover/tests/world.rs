@@ -131,7 +131,9 @@ impl World {
                 let living = covered.short_of.count(|drive| self.drives.contains_key(&drive));
                 assert!(living < covered.short_of.copies_len(), "{covered:?}");
             }
-            Decision::Refuse(refusal) => panic!("rejected although all drives are present: {refusal}\n{:?}", self.drives),
+            Decision::Refuse(refusal) => {
+                panic!("rejected although all drives are present: {refusal}\n{:?}", self.drives)
+            }
         }
     }
 

@@ -25,7 +25,10 @@ fn profiles_are_added_and_changed_by_compare_and_set() {
     assert_eq!(lab.one(GATE, profile(NARROW, "NARROW", "2+2", None, false)), Outcome::Refused(Refusal::Changed));
     assert_eq!(lab.one(GATE, profile(ProfileId(2), "NARROW", "2+1", None, false)), Outcome::Refused(Refusal::Changed));
     assert_eq!(lab.one(GATE, profile(NARROW, "NARROW", "3+2", Some("4+2"), false)), Outcome::Refused(Refusal::Changed));
-    assert!(is_malformed(&lab.one(GATE, profile(NARROW, "WIDE", "3+2", Some("2+2"), false))), "the class name is immutable");
+    assert!(
+        is_malformed(&lab.one(GATE, profile(NARROW, "WIDE", "3+2", Some("2+2"), false))),
+        "the class name is immutable"
+    );
     for class in ["", "narrow", "A B"] {
         assert!(is_malformed(&lab.one(GATE, profile(ProfileId(3), class, "2+2", None, false))), "{class:?}");
     }

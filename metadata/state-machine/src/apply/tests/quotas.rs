@@ -35,10 +35,7 @@ fn byte_quota_is_exact() {
     let shared = NewContent::Shared { bucket, key: key("a"), version, range: None };
     let copy = put_with(bucket, "copy", u64::from(LENGTH), shared, Conditions::default());
     assert!(exceeds(&lab.one(GATE, copy), 300, QuotaUnit::Bytes));
-    assert!(
-        matches!(put(&mut lab, bucket, "a"), Outcome::Put { .. }),
-        "an overwrite of the same size fits"
-    );
+    assert!(matches!(put(&mut lab, bucket, "a"), Outcome::Put { .. }), "an overwrite of the same size fits");
     assert!(matches!(lab.one(GATE, delete(bucket, "b")), Outcome::Deleted { .. }));
     assert!(matches!(put(&mut lab, bucket, "d"), Outcome::Put { .. }));
     limit(&mut lab, bucket, None, None);

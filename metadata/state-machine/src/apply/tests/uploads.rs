@@ -71,7 +71,11 @@ fn completed_object_has_upload_attributes() {
     let (upload, parts, manifest) = chosen(&mut lab, bucket, "a");
     let uploads = lab.get::<BucketUploadsRow>(&bucket).unwrap();
     assert_eq!((uploads.uploads, uploads.bytes), (1, 300));
-    assert_eq!(lab.get::<BucketLedgerRow>(&bucket).unwrap(), BucketLedgerRow::default(), "parts are not counted as object bytes");
+    assert_eq!(
+        lab.get::<BucketLedgerRow>(&bucket).unwrap(),
+        BucketLedgerRow::default(),
+        "parts are not counted as object bytes"
+    );
     let outcome = lab.one(GATE, complete(bucket, "a", upload, manifest, Conditions::default()));
     let row = newest(&lab, bucket, "a");
     assert_eq!(outcome, Outcome::Put { version: row.version, null: true, modified: row.modified });
@@ -193,7 +197,10 @@ fn invalid_part_number_or_size_is_rejected() {
     for number in [0, 10_001] {
         assert!(is_malformed(&lab.one(GATE, put_part(bucket, "a", upload, number, 0, empty()))));
     }
-    assert!(is_malformed(&lab.one(GATE, put_part(bucket, "a", upload, 1, 1, empty()))), "the size does not match the content");
+    assert!(
+        is_malformed(&lab.one(GATE, put_part(bucket, "a", upload, 1, 1, empty()))),
+        "the size does not match the content"
+    );
     assert!(is_malformed(&lab.one(GATE, put_part(bucket, "a", upload, 1, (5 << 30) + 1, empty()))));
     let mut long = put_part(bucket, "a", upload, 1, 0, empty());
     let Operation::PutPart { checksum, .. } = &mut long else { unreachable!() };
